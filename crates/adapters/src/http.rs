@@ -26,7 +26,7 @@ pub(crate) struct Origin {
 
 impl Origin {
     /// Returns the origin of a URL. Its `sslrootcert` parameter may name a file of CA certificates.
-    pub(crate) fn of(url: &Url) -> Result<Origin, String> {
+    pub(crate) fn from_url(url: &Url) -> Result<Origin, String> {
         let roots = url.query_pairs().find(|(name, _)| name == "sslrootcert").map(|(_, file)| file);
         Ok(Origin {
             host: url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned(),

@@ -82,7 +82,7 @@ impl Collector {
             _ => return Err("URL must begin with otlp+http://, elasticsearch+http:// or their https forms".into()),
         };
         let mut url = Url::parse(url).map_err(|error| error.to_string())?;
-        let origin = Origin::of(&url)?;
+        let origin = Origin::from_url(&url)?;
         let path = url.path().trim_end_matches('/');
         url.set_path(&match protocol {
             Protocol::Otlp => format!("{}/v1/logs", path.trim_end_matches("/v1/logs")),
@@ -102,8 +102,10 @@ impl Collector {
     /// Fails if any entry was not delivered.
     pub async fn send(&self, entries: &[Entry]) -> Result<(), DeliveryError> {
         let (media_type, body) = match self.protocol {
-            Protocol::Otlp => ("application/json", self.otlp(entries).to_string()),
-            Protocol::Elasticsearch => ("application/x-ndjson", entries.iter().map(|entry| self.bulk(entry)).collect()),
+            Protocol::Otlp => ("application/json", self.format_otlp(entries).to_string()),
+            Protocol::Elasticsearch => {
+                ("application/x-ndjson", entries.iter().map(|entry| self.format_bulk(entry)).collect())
+            }
         };
         let mut head = Request::builder().method("POST").header(header::CONTENT_TYPE, media_type);
         if let Some(authorization) = &self.authorization {
@@ -119,20 +121,23 @@ impl Collector {
         let (head, body) = response.map_err(DeliveryError::Transient)?;
         let delay =
             head.headers.get(header::RETRY_AFTER).and_then(|value| retry_after(value.to_str().ok()?, Utc::now()));
-        match (outcome(head.status, &serde_json::from_slice(&body).unwrap_or_default(), entries.len()), delay) {
+        match (
+            interpret_response(head.status, &serde_json::from_slice(&body).unwrap_or_default(), entries.len()),
+            delay,
+        ) {
             (Err(DeliveryError::Transient(reason)), Some(delay)) => Err(DeliveryError::Throttled(delay, reason)),
             (outcome, _) => outcome,
         }
     }
 
-    fn otlp(&self, entries: &[Entry]) -> Value {
+    fn format_otlp(&self, entries: &[Entry]) -> Value {
         let attribute = |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
         let record = |entry: &Entry| {
             let levels = [Level::TRACE, Level::DEBUG, Level::INFO, Level::WARN, Level::ERROR];
             let fields = entry.fields.iter().map(|(name, value)| attribute(name, value));
             json!({
                 "timeUnixNano": format!("{}000", entry.time),
-                "severityNumber": levels.iter().position(|level| *level == entry.level).map(|at| 4 * at + 1),
+                "severityNumber": levels.iter().position(|level| *level == entry.level).map(|level_index| 4 * level_index + 1),
                 "severityText": entry.level.as_str(),
                 "body": {"stringValue": entry.message},
                 "attributes": fields.chain([attribute("log.logger", entry.target)]).collect::<Value>(),
@@ -146,7 +151,7 @@ impl Collector {
 
     /// Formats an entry as two bulk API lines with Elastic Common Schema field names. `create` is the only action that
     /// data streams also accept.
-    fn bulk(&self, entry: &Entry) -> String {
+    fn format_bulk(&self, entry: &Entry) -> String {
         let time = text::to_text(&SqlType::Timestamp(None), &SqlValue::Timestamp(entry.time)).replace(' ', "T") + "Z";
         let labels: Map<_, _> =
             entry.fields.iter().map(|(name, value)| (name.replace('.', "_"), json!(value))).collect();
@@ -171,7 +176,7 @@ fn retry_after(value: &str, now: DateTime<Utc>) -> Option<Duration> {
 }
 
 /// Interprets the response to a request with `entries` entries. Both protocols return 200 even if they rejected some.
-fn outcome(status: StatusCode, response: &Value, entries: usize) -> Result<(), DeliveryError> {
+fn interpret_response(status: StatusCode, response: &Value, entries: usize) -> Result<(), DeliveryError> {
     let is_transient = |status: u64| matches!(status, 408 | 429 | 502..=504);
     if !status.is_success() {
         let reason = format!("server responded with {status}");
@@ -215,16 +220,19 @@ mod tests {
 
     #[test]
     fn successful_response_can_reject_some_entries() {
-        let of = |response| outcome(StatusCode::OK, &response, 3);
+        let interpret = |response| interpret_response(StatusCode::OK, &response, 3);
         let item = |status| json!({"create": {"status": status, "error": {"type": "t", "reason": "r"}}});
-        assert_eq!(of(json!({"items": [{"create": {"status": 201}}, item(409)]})), Ok(()));
-        assert!(matches!(of(json!({"items": [item(400), item(409)]})), Err(DeliveryError::Rejected(1, _))));
-        assert!(matches!(of(json!({"items": [item(400), item(429)]})), Err(DeliveryError::Transient(_))));
+        assert_eq!(interpret(json!({"items": [{"create": {"status": 201}}, item(409)]})), Ok(()));
+        assert!(matches!(interpret(json!({"items": [item(400), item(409)]})), Err(DeliveryError::Rejected(1, _))));
+        assert!(matches!(interpret(json!({"items": [item(400), item(429)]})), Err(DeliveryError::Transient(_))));
         assert!(matches!(
-            of(json!({"partialSuccess": {"rejectedLogRecords": "2"}})),
+            interpret(json!({"partialSuccess": {"rejectedLogRecords": "2"}})),
             Err(DeliveryError::Rejected(2, _))
         ));
-        assert_eq!((of(json!({"partialSuccess": {}})), of(Value::Null)), (Ok(()), Ok(())));
-        assert!(matches!(outcome(StatusCode::UNAUTHORIZED, &Value::Null, 3), Err(DeliveryError::Rejected(3, _))));
+        assert_eq!((interpret(json!({"partialSuccess": {}})), interpret(Value::Null)), (Ok(()), Ok(())));
+        assert!(matches!(
+            interpret_response(StatusCode::UNAUTHORIZED, &Value::Null, 3),
+            Err(DeliveryError::Rejected(3, _))
+        ));
     }
 }

@@ -23,22 +23,24 @@ impl<T> Default for PerEventLoop<T> {
 impl<T: Default> PerEventLoop<T> {
     /// Returns the current event loop's value.
     pub(crate) fn get(&self) -> Arc<T> {
-        self.get_or(T::default)
+        self.get_or_insert_with(T::default)
     }
 }
 
 impl<T> PerEventLoop<T> {
     /// Returns the current event loop's value, creating it with `make` if necessary.
-    pub(crate) fn get_or(&self, make: impl FnOnce() -> T) -> Arc<T> {
-        let here = event_loop();
-        let find = |all: &[(_, Arc<T>)]| all.iter().find(|(of, _)| *of == here).map(|(_, value)| value.clone());
+    pub(crate) fn get_or_insert_with(&self, make: impl FnOnce() -> T) -> Arc<T> {
+        let current_loop = current_event_loop();
+        let find = |entries: &[(_, Arc<T>)]| {
+            entries.iter().find(|(loop_id, _)| *loop_id == current_loop).map(|(_, value)| value.clone())
+        };
         if let Some(value) = find(&self.0.read()) {
             return value;
         }
-        let mut all = self.0.write();
-        find(&all).unwrap_or_else(|| {
+        let mut entries = self.0.write();
+        find(&entries).unwrap_or_else(|| {
             let value = Arc::new(make());
-            all.push((here, value.clone()));
+            entries.push((current_loop, value.clone()));
             value
         })
     }
@@ -50,7 +52,7 @@ impl<T> PerEventLoop<T> {
 }
 
 /// Returns the thread whose event loop runs the current task, or `None` if the task can run on any thread.
-pub(crate) fn event_loop() -> Option<ThreadId> {
+pub(crate) fn current_event_loop() -> Option<ThreadId> {
     let runtime = Handle::try_current().ok()?;
     (runtime.runtime_flavor() == RuntimeFlavor::CurrentThread).then(|| std::thread::current().id())
 }
@@ -65,15 +67,21 @@ mod tests {
         let values = PerEventLoop::<u8>::default();
         let workers = Builder::new_multi_thread().worker_threads(2).build()?;
         let shared = workers.block_on(async { values.get() });
-        let own = |values: &PerEventLoop<u8>| {
+        let get_twice_on_new_loop = |values: &PerEventLoop<u8>| {
             let event_loop = Builder::new_current_thread().build()?;
             Ok::<_, std::io::Error>(event_loop.block_on(async { [values.get(), values.get()] }))
         };
-        let here = own(&values)?;
-        let there =
-            std::thread::scope(|scope| scope.spawn(|| own(&values)).join().expect("the thread should not panic"))?;
-        assert!(Arc::ptr_eq(&here[0], &here[1]) && Arc::ptr_eq(&there[0], &there[1]));
-        assert!(!Arc::ptr_eq(&here[0], &there[0]) && !Arc::ptr_eq(&here[0], &shared));
+        let first_loop_values = get_twice_on_new_loop(&values)?;
+        let second_loop_values = std::thread::scope(|scope| {
+            scope.spawn(|| get_twice_on_new_loop(&values)).join().expect("the thread should not panic")
+        })?;
+        assert!(
+            Arc::ptr_eq(&first_loop_values[0], &first_loop_values[1])
+                && Arc::ptr_eq(&second_loop_values[0], &second_loop_values[1])
+        );
+        assert!(
+            !Arc::ptr_eq(&first_loop_values[0], &second_loop_values[0]) && !Arc::ptr_eq(&first_loop_values[0], &shared)
+        );
         assert!(Arc::ptr_eq(&shared, &workers.block_on(async { values.get() })));
         assert_eq!(values.all().len(), 3);
         Ok(())

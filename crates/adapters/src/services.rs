@@ -32,14 +32,14 @@ impl Clients {
     }
 }
 
-fn get_or_open<T>(open: &ClientCache<T>, site: &Site, make: fn(&Site) -> Result<T>) -> Result<Arc<T>> {
-    let mut open = open.lock();
-    if let Some((_, client)) = open.iter().find(|(cached_site, _)| cached_site == site) {
+fn get_or_open<T>(cache: &ClientCache<T>, site: &Site, open_client: fn(&Site) -> Result<T>) -> Result<Arc<T>> {
+    let mut cache = cache.lock();
+    if let Some((_, client)) = cache.iter().find(|(cached_site, _)| cached_site == site) {
         return Ok(client.clone());
     }
-    let client = Arc::new(make(site)?);
-    open.retain(|(cached_site, _)| cached_site.id != site.id);
-    open.push((site.clone(), client.clone()));
+    let client = Arc::new(open_client(site)?);
+    cache.retain(|(cached_site, _)| cached_site.id != site.id);
+    cache.push((site.clone(), client.clone()));
     Ok(client)
 }
 

@@ -32,7 +32,7 @@ pub struct CertArgs {
 /// Issues a node certificate, creating the certificate authority first if necessary.
 pub fn run(args: &CertArgs) -> ExitCode {
     let issue = || {
-        let authority = Authority::in_directory(&args.dir, DAY * 3650)?;
+        let authority = Authority::load_or_create(&args.dir, DAY * 3650)?;
         authority.issue(NodeId(args.node), &args.hosts, DAY * args.days)?.save(&args.dir)
     };
     match issue() {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use atoll_adapters::transport::grpc::{self, GrpcTransport};
 use atoll_model::{ClusterId, NodeId, Result};
-use atoll_peers::bootstrap::{Survey, request_founding};
+use atoll_peers::bootstrap::{Survey, request_cluster_creation};
 use atoll_ports::transport::Transport;
 use clap::Args;
 
@@ -35,20 +35,20 @@ pub struct InitArgs {
 /// Founds the cluster unless it exists.
 pub async fn run(args: InitArgs) -> ExitCode {
     let (transport, join) = match connect(args.serve) {
-        Ok(both) => both,
+        Ok(connection) => connection,
         Err(error) => {
             term::eprint_error(error);
             return ExitCode::from(2);
         }
     };
-    let mut init = Init { transport: &transport, join: &join, founded: None };
+    let mut init = Init { transport: &transport, join: &join, founded_at: None };
     let result = match init.finish(args.wait.0).await {
         Ok(Outcome::Founded(cluster)) => format!("Founded cluster {cluster}. All nodes have joined it."),
         Ok(Outcome::Exists(cluster, address)) => {
             format!("Cluster {cluster} already exists: the node at {address} belongs to it. Nothing was changed.")
         }
         Err(error) => {
-            let summary = match init.founded {
+            let summary = match init.founded_at {
                 Some(_) => "the cluster is not ready",
                 None => "could not found a cluster",
             };
@@ -82,19 +82,21 @@ struct Init<'a> {
     transport: &'a dyn Transport,
     join: &'a [String],
     /// The time at which a node first accepted this command's request to found the cluster.
-    founded: Option<Instant>,
+    founded_at: Option<Instant>,
 }
 
 impl Init<'_> {
     /// Repeats [`Init::step`] until it has an outcome. Returns the last error on timeout.
     async fn finish(&mut self, wait: Duration) -> Result<Outcome> {
-        let (began, mut reported) = (Instant::now(), String::new());
+        let (started_at, mut reported) = (Instant::now(), String::new());
         loop {
             if let Some(result) = self.step().await.transpose() {
-                let is_late = self.founded.map_or(began.elapsed() >= wait, |at| at.elapsed() >= JOIN_TIMEOUT);
+                let timed_out = self
+                    .founded_at
+                    .map_or(started_at.elapsed() >= wait, |founded_at| founded_at.elapsed() >= JOIN_TIMEOUT);
                 match result {
-                    Err(error) if !is_late => {
-                        if self.founded.is_none() && reported != error.message() {
+                    Err(error) if !timed_out => {
+                        if self.founded_at.is_none() && reported != error.message() {
                             reported = error.message().to_owned();
                             term::eprint_line(format_args!("Waiting: {reported}"));
                         }
@@ -110,17 +112,17 @@ impl Init<'_> {
     async fn step(&mut self) -> Result<Option<Outcome>> {
         let survey = Survey::take(self.transport, self.join).await;
         if let Some((cluster, address)) = survey.cluster() {
-            return match self.founded {
+            return match self.founded_at {
                 Some(_) => survey.check_ready().map(|()| Some(Outcome::Founded(cluster))),
                 None => Ok(Some(Outcome::Exists(cluster, address.to_owned()))),
             };
         }
         // This is also reached if the founder has crashed before it stored anything.
         let (_, address) = survey.founder()?;
-        match request_founding(self.transport, address).await? {
+        match request_cluster_creation(self.transport, address).await? {
             Some((cluster, member)) => Ok(Some(Outcome::Exists(cluster, member))),
             None => {
-                self.founded.get_or_insert_with(Instant::now);
+                self.founded_at.get_or_insert_with(Instant::now);
                 Ok(None)
             }
         }

@@ -44,8 +44,8 @@ pub fn init(server: &ServeConfig) -> Result<Option<send::Sender>, ConfigError> {
 /// filter unchanged.
 pub fn directives(level: &str) -> String {
     match level.trim().parse::<LevelFilter>() {
-        Ok(own) if own > LevelFilter::WARN => format!("warn,openraft=off,atoll={own}"),
-        Ok(all) => format!("{all},openraft=off"),
+        Ok(atoll_level) if atoll_level > LevelFilter::WARN => format!("warn,openraft=off,atoll={atoll_level}"),
+        Ok(global_level) => format!("{global_level},openraft=off"),
         Err(_) => level.to_owned(),
     }
 }

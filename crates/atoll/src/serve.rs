@@ -20,7 +20,7 @@ use atoll_server::wiring::{self, RunningServer, StartError};
 /// Runs the server until it receives a stop signal.
 pub async fn run(args: ServeArgs) -> ExitCode {
     let (config, log) = match args.resolve().and_then(|c| logging::init(&c).map(|log| (c, log))) {
-        Ok(both) => both,
+        Ok(config_and_log) => config_and_log,
         Err(error) => {
             term::eprint_error(error);
             return ExitCode::from(2);

@@ -206,7 +206,7 @@ clients"
 fn split_join_list(entries: Vec<String>) -> Vec<String> {
     let mut addresses: Vec<String> = Vec::new();
     for address in entries.iter().flat_map(|entry| entry.split(',')).map(str::trim) {
-        if !address.is_empty() && !addresses.iter().any(|known| known == address) {
+        if !address.is_empty() && !addresses.iter().any(|existing| existing == address) {
             addresses.push(address.to_owned());
         }
     }
@@ -229,11 +229,11 @@ pub fn unknown_variables() -> Vec<String> {
 
 fn unknown_among(names: impl Iterator<Item = String>) -> Vec<String> {
     let command = ServeArgs::augment_args(clap::Command::new("serve"));
-    let known: Vec<_> = command.get_arguments().filter_map(clap::Arg::get_env).collect();
+    let recognized: Vec<_> = command.get_arguments().filter_map(clap::Arg::get_env).collect();
     names
         .filter(|name| name.starts_with("ATOLL_"))
         .filter(|name| !OTHER_VARIABLES.contains(&name.as_str()))
-        .filter(|name| !known.iter().any(|k| *k == name.as_str()))
+        .filter(|name| !recognized.iter().any(|k| *k == name.as_str()))
         .collect()
 }
 
@@ -261,12 +261,12 @@ mod tests {
 
     #[test]
     fn cluster_addr_requires_node_id() {
-        let of = |node_id| {
+        let resolve_with = |node_id| {
             let cluster_addr = Some("127.0.0.1:7000".parse().expect("an address"));
             ServeArgs { node_id, cluster_addr, ..ServeArgs::default() }.resolve()
         };
-        assert_eq!(of(Some(1)).expect("a node").cluster.advertised(), "127.0.0.1:7000");
-        assert!(of(None).expect_err("no node").to_string().contains("--sql-addr"));
+        assert_eq!(resolve_with(Some(1)).expect("a node").cluster.advertised(), "127.0.0.1:7000");
+        assert!(resolve_with(None).expect_err("no node").to_string().contains("--sql-addr"));
     }
 
     #[test]

@@ -13,7 +13,7 @@ const TABLE: &str = "CREATE TABLE reads (rid bigint PRIMARY KEY, uid text NOT NU
     read_at timestamp NOT NULL, read_time_s int, agree boolean, comment boolean, share boolean)";
 
 /// The time allowed for a server to clean up a dropped table.
-const AFTER_DROP: Duration = Duration::from_secs(3);
+const DROP_CLEANUP_DELAY: Duration = Duration::from_secs(3);
 
 /// Runs the benchmark. `fragments` is appended to the first server's CREATE TABLE to set its layout.
 pub async fn run(servers: [&Server; 2], fragments: &str, scale: f64, rounds: u32) -> Result<Table, BenchError> {
@@ -27,20 +27,20 @@ pub async fn run(servers: [&Server; 2], fragments: &str, scale: f64, rounds: u32
             let mut client = server.target.connect().await?;
             client.query("DROP TABLE IF EXISTS reads").await?;
             client.query(&format!("{TABLE} {}", if i == 0 { fragments } else { "" })).await?;
-            let began = Instant::now();
+            let started_at = Instant::now();
             client.copy_start(&News::Reads.copy_statement()).await?;
             for batch in &data {
                 client.copy_data(batch).await?;
             }
             let loaded = client.copy_end().await?;
-            seconds[i].push(began.elapsed().as_secs_f64());
+            seconds[i].push(started_at.elapsed().as_secs_f64());
             if loaded != scale.reads {
                 return Err(BenchError::Unexpected(format!("{} loaded {loaded} of {} rows", server.name, scale.reads)));
             }
             client.query("DROP TABLE reads").await?;
             client.close().await;
             // Wait, so that the cleanup does not slow down the other server's round.
-            tokio::time::sleep(AFTER_DROP).await;
+            tokio::time::sleep(DROP_CLEANUP_DELAY).await;
         }
     }
     let rate = |i: usize| scale.reads as f64 / median(&seconds[i]);

@@ -46,54 +46,54 @@ pub async fn run([atoll, postgres]: [&Server; 2], options: &Options<'_>) -> Resu
     });
     let header = ["request", "endpoint, µs", "POST /query, µs", "axum and PostgreSQL, µs", "time ratio"];
     let mut table = Table::new("Endpoints", &header);
-    for (at, (name, query)) in QUERIES.into_iter().enumerate() {
-        let endpoint = format!("CREATE ENDPOINT GET '/{at}/{{n}}' AS {}", query.replace("$1", ":n"));
+    for (query_index, (name, query)) in QUERIES.into_iter().enumerate() {
+        let endpoint = format!("CREATE ENDPOINT GET '/{query_index}/{{n}}' AS {}", query.replace("$1", ":n"));
         atoll.target.connect().await?.query(&endpoint).await?;
         let mut micros = [vec![], vec![], vec![]];
         for variant in (0..micros.len()).cycle().take(micros.len() * options.rounds as usize) {
             let mut http = Http::connect(if variant == 2 { port } else { atoll.http_port }).await?;
-            let (began, mut requests) = (Instant::now(), 0u32);
-            while began.elapsed() < Duration::from_secs(options.seconds.into()) {
+            let (started_at, mut requests) = (Instant::now(), 0u32);
+            while started_at.elapsed() < Duration::from_secs(options.seconds.into()) {
                 let n = requests % 1000;
                 match variant {
                     1 => http.post("/query", &json!({"query": query, "params": [n]})).await?,
-                    _ => http.get(&format!("/{at}/{n}")).await?,
+                    _ => http.get(&format!("/{query_index}/{n}")).await?,
                 };
                 requests += 1;
             }
-            micros[variant].push(began.elapsed().as_secs_f64() * 1e6 / f64::from(requests));
+            micros[variant].push(started_at.elapsed().as_secs_f64() * 1e6 / f64::from(requests));
         }
         let micros = micros.map(|rounds| median(&rounds));
         table.row(
             [name.to_owned()].into_iter().chain(micros.map(|m| format!("{m:.0}"))).chain([ratio(micros[0], micros[2])]),
         );
     }
-    let delays = delays(atoll).await?;
+    let latencies = measure_event_latencies(atoll).await?;
     table.note(format!(
         "Median of {} alternating rounds of {} s with one client. Latency from the POST of an event to the \
 GET that returns its row: {:.1} ms (median of {EVENTS}; {:.1} ms at the 99th percentile).",
         options.rounds,
         options.seconds,
-        median(&delays),
-        delays[delays.len() * 99 / 100]
+        median(&latencies),
+        latencies[latencies.len() * 99 / 100]
     ));
     Ok(table)
 }
 
 /// Returns the sorted latencies in milliseconds from each POST until its row is visible.
-async fn delays(atoll: &Server) -> Result<Vec<f64>, BenchError> {
+async fn measure_event_latencies(atoll: &Server) -> Result<Vec<f64>, BenchError> {
     let application = "CREATE TOPIC posted (id int); CREATE ENDPOINT POST '/posts' AS INSERT INTO posted VALUES (:id);
         CREATE CONSUMER posted ON posted AS INSERT INTO posts SELECT id, 0, 'Hello World!' FROM posted";
     atoll.target.connect().await?.query(application).await?;
-    let (mut http, mut delays) = (Http::connect(atoll.http_port).await?, vec![]);
+    let (mut http, mut latencies) = (Http::connect(atoll.http_port).await?, vec![]);
     for id in 10_000..10_000 + EVENTS {
-        let began = Instant::now();
+        let started_at = Instant::now();
         http.post("/posts", &json!({"id": id})).await?;
         while !http.get(&format!("/0/{id}")).await?.contains(&b'{') {}
-        delays.push(began.elapsed().as_secs_f64() * 1e3);
+        latencies.push(started_at.elapsed().as_secs_f64() * 1e3);
     }
-    delays.sort_by(f64::total_cmp);
-    Ok(delays)
+    latencies.sort_by(f64::total_cmp);
+    Ok(latencies)
 }
 
 /// Runs a hand-written HTTP service that is equivalent to the endpoints.
@@ -101,14 +101,14 @@ async fn run_baseline_service(listener: std::net::TcpListener, url: &str) -> Res
     let (client, connection) = tokio_postgres::connect(url, tokio_postgres::NoTls).await?;
     tokio::spawn(connection);
     let (client, mut router) = (Arc::new(client), axum::Router::new());
-    for (at, (_, query)) in QUERIES.iter().enumerate() {
+    for (query_index, (_, query)) in QUERIES.iter().enumerate() {
         let (client, statement) = (client.clone(), client.prepare(query).await?);
         let handler = move |Path(n): Path<i32>| async move {
             let rows = client.query(&statement, &[&n]).await.map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
             let posts = rows.iter().map(|row| json!({"id": row.get::<_, i32>(0), "content": row.get::<_, &str>(1)}));
             Ok::<_, StatusCode>(axum::Json(posts.collect::<Value>()))
         };
-        router = router.route(&format!("/{at}/{{n}}"), get(handler));
+        router = router.route(&format!("/{query_index}/{{n}}"), get(handler));
     }
     listener.set_nonblocking(true)?;
     Ok(axum::serve(tokio::net::TcpListener::from_std(listener)?, router).await?)

@@ -16,7 +16,7 @@ const EVENTS: u64 = 200_000;
 /// Number of events sent individually.
 const SINGLE_EVENTS: u32 = 500;
 
-const DONE: &str = "DROP TABLE IF EXISTS done; CREATE TABLE done (n bigint PRIMARY KEY)";
+const RESULT_TABLE_DDL: &str = "DROP TABLE IF EXISTS done; CREATE TABLE done (n bigint PRIMARY KEY)";
 
 /// The usual SQL for dequeuing events from a table. It also works with concurrent consumers.
 const DEQUEUE_SQL: &str = "WITH taken AS (DELETE FROM events WHERE id IN \
@@ -28,37 +28,37 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs the benchmark.
 pub async fn run([atoll, postgres]: [&Server; 2], rounds: u32) -> Result<Table, BenchError> {
-    let (mut seconds, mut delays) = ([vec![], vec![]], vec![]);
+    let (mut seconds, mut latencies) = ([vec![], vec![]], vec![]);
     for round in 0..rounds {
         term::eprint_line(format_args!("events: round {} of {rounds}", round + 1));
         let mut client = atoll.target.connect().await?;
         client.query("DROP TOPIC IF EXISTS events CASCADE").await?;
-        client.query(DONE).await?;
+        client.query(RESULT_TABLE_DDL).await?;
         client.query("CREATE TOPIC events (n bigint)").await?;
         client.query(&format!("INSERT INTO events SELECT generate_series(1, {EVENTS})")).await?;
         client.query("CREATE CONSUMER done ON events AS INSERT INTO done SELECT n FROM events").await?;
-        let began = Instant::now();
-        while number(&mut client, "SELECT count(*) FROM done").await? < EVENTS {
+        let started_at = Instant::now();
+        while query_number(&mut client, "SELECT count(*) FROM done").await? < EVENTS {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        seconds[0].push(began.elapsed().as_secs_f64());
+        seconds[0].push(started_at.elapsed().as_secs_f64());
         for n in EVENTS + 1..=EVENTS + u64::from(SINGLE_EVENTS) {
-            let began = Instant::now();
+            let started_at = Instant::now();
             client.query(&format!("INSERT INTO events VALUES ({n})")).await?;
-            while number(&mut client, &format!("SELECT count(*) FROM done WHERE n = {n}")).await? == 0 {}
-            delays.push(began.elapsed().as_secs_f64() * 1e3);
+            while query_number(&mut client, &format!("SELECT count(*) FROM done WHERE n = {n}")).await? == 0 {}
+            latencies.push(started_at.elapsed().as_secs_f64() * 1e3);
         }
         client.close().await;
 
         let mut client = postgres.target.connect().await?;
         client.query("DROP TABLE IF EXISTS events").await?;
-        client.query(DONE).await?;
+        client.query(RESULT_TABLE_DDL).await?;
         client.query("CREATE TABLE events (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, n bigint)").await?;
         client.query(&format!("INSERT INTO events (n) SELECT generate_series(1, {EVENTS})")).await?;
         client.query("VACUUM ANALYZE events").await?;
-        let began = Instant::now();
+        let started_at = Instant::now();
         while client.query(DEQUEUE_SQL).await?.affected() > 0 {}
-        seconds[1].push(began.elapsed().as_secs_f64());
+        seconds[1].push(started_at.elapsed().as_secs_f64());
         client.close().await;
     }
     let rate = |i: usize| EVENTS as f64 / median(&seconds[i]);
@@ -70,20 +70,20 @@ pub async fn run([atoll, postgres]: [&Server; 2], rounds: u32) -> Result<Table, 
         term::thousands(rate(1) as u64),
         ratio(rate(0), rate(1)),
     ]);
-    delays.sort_by(f64::total_cmp);
-    let late = delays.get(delays.len() * 99 / 100).copied().unwrap_or(f64::NAN);
+    latencies.sort_by(f64::total_cmp);
+    let p99_latency_ms = latencies.get(latencies.len() * 99 / 100).copied().unwrap_or(f64::NAN);
     table.note(format!(
         "Median of {rounds} rounds. A single event reaches Atoll's table {:.1} ms after its INSERT is sent \
-(median of {}; {late:.1} ms at the 99th percentile).",
-        median(&delays),
-        delays.len()
+(median of {}; {p99_latency_ms:.1} ms at the 99th percentile).",
+        median(&latencies),
+        latencies.len()
     ));
     Ok(table)
 }
 
 /// Runs a query and returns its single number.
-pub async fn number(client: &mut Client, query: &str) -> Result<u64, BenchError> {
-    let found = client.query(query).await?;
-    let text = found.rows.first().and_then(|row| row.get(0)).unwrap_or_default().into_owned();
+pub async fn query_number(client: &mut Client, query: &str) -> Result<u64, BenchError> {
+    let result = client.query(query).await?;
+    let text = result.rows.first().and_then(|row| row.get(0)).unwrap_or_default().into_owned();
     text.parse().map_err(|_| BenchError::Unexpected(format!("{query} returned {text:?}, expected a number")))
 }

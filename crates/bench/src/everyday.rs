@@ -47,17 +47,19 @@ pub async fn run(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, 
         pgbench::vacuum_and_checkpoint(server).await?;
     }
     let scripts = tempfile::tempdir()?;
-    let mut named: Vec<(String, [String; 8])> = vec![];
-    for (at, (name, query)) in QUERIES.iter().enumerate() {
-        let script = scripts.path().join(format!("{at}.sql"));
+    let mut named_runs: Vec<(String, [String; 8])> = vec![];
+    for (query_index, (name, query)) in QUERIES.iter().enumerate() {
+        let script = scripts.path().join(format!("{query_index}.sql"));
         std::fs::write(&script, format!("\\set n random(1, 1000)\n{query};\n"))?;
         let script = script.to_string_lossy();
         for (label, mode) in QUERY_MODES {
             let arguments = ["-M", mode, "-c", "1", "-j", "1", "-f", &*script].map(str::to_owned);
-            named.push((format!("{name}, {label}"), arguments));
+            named_runs.push((format!("{name}, {label}"), arguments));
         }
     }
-    let arguments: Vec<Vec<&str>> = named.iter().map(|(_, all)| all.iter().map(String::as_str).collect()).collect();
-    let runs: Vec<Run<'_>> = named.iter().zip(&arguments).map(|((name, _), all)| (name.as_str(), &**all)).collect();
+    let arguments: Vec<Vec<&str>> =
+        named_runs.iter().map(|(_, run_arguments)| run_arguments.iter().map(String::as_str).collect()).collect();
+    let runs: Vec<Run<'_>> =
+        named_runs.iter().zip(&arguments).map(|((name, _), run_arguments)| (name.as_str(), &**run_arguments)).collect();
     pgbench::measure(servers, &runs, options, "Everyday queries: 1,000 customers, 10,000 orders, 30,000 items".into())
 }

@@ -45,22 +45,22 @@ const SCRIPTS: [[&str; 2]; 3] = [[ACCOUNTS, TWO_PHASES], [OTHER_TABLES, TWO_PHAS
 /// Runs the benchmark. Both servers must have all tables.
 pub fn measure(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
     let directory = tempfile::TempDir::with_prefix("atoll-bench-halves-")?;
-    let scripts: [PathBuf; 3] = std::array::from_fn(|at| directory.path().join(format!("{at}.sql")));
+    let scripts: [PathBuf; 3] = std::array::from_fn(|index| directory.path().join(format!("{index}.sql")));
     for (path, text) in scripts.iter().zip(SCRIPTS) {
         std::fs::write(path, text.concat())?;
     }
     // PREPARE TRANSACTION needs its name in the statement text, so use the simple query protocol.
-    let usual = ["-M", "simple", "-c", "8", "-j", "2"];
+    let base_arguments = ["-M", "simple", "-c", "8", "-j", "2"];
     let scale = options.scale.to_string();
     let half = |server: usize, script: usize| {
         let script = scripts[script].to_string_lossy();
-        let arguments = [&usual[..], &["-s", &scale, "-f", &script]].concat();
+        let arguments = [&base_arguments[..], &["-s", &scale, "-f", &script]].concat();
         run_pgbench(servers[server], options.bin, &arguments, options.seconds).map(|result| result.tps)
     };
     let mut measured = [Vec::new(), Vec::new(), Vec::new()];
     for round in 1..=options.rounds {
         term::eprint_line(format_args!("pgbench alone: round {round} of {}", options.rounds));
-        measured[0].push(run_pgbench(servers[0], options.bin, &usual, options.seconds)?.tps);
+        measured[0].push(run_pgbench(servers[0], options.bin, &base_arguments, options.seconds)?.tps);
         for (rest, measured) in (1..).zip(&mut measured[1..]) {
             let [accounts, rest] = scope(|scope| {
                 let running = [(0, 0), (1, rest)].map(|(server, script)| scope.spawn(move || half(server, script)));
@@ -69,13 +69,13 @@ pub fn measure(servers: [&Server; 2], options: &Options<'_>) -> Result<Table, Be
             measured.push(accounts?.min(rest?));
         }
     }
-    let [whole, both, one] = measured.map(|tps| median(&tps));
-    let all = [
-        ("whole transactions on one server", whole),
-        ("one half on each server, both with two-phase commit", both),
-        ("one half on each server, one with one-phase commit", one),
+    let [single_server_tps, two_phase_tps, one_phase_tps] = measured.map(|tps| median(&tps));
+    let results = [
+        ("whole transactions on one server", single_server_tps),
+        ("one half on each server, both with two-phase commit", two_phase_tps),
+        ("one half on each server, one with one-phase commit", one_phase_tps),
     ];
-    let mut table = Table::throughputs("Upper bound for TPC-B on both servers", "pgbench alone", &all);
+    let mut table = Table::throughputs("Upper bound for TPC-B on both servers", "pgbench alone", &results);
     table.note(format!(
         "Median of {} alternating rounds of {} s, with 8 clients per server and the simple query protocol. \
 The slower server's throughput is reported. The halves are not committed atomically.",

@@ -16,17 +16,17 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
 
 use super::BenchError;
-use super::events::number;
+use super::events::query_number;
 use super::pgbench::Options;
 use super::report::{Table, median, ratio};
-use super::servers::{Server, processor_seconds};
+use super::servers::{Server, process_cpu_seconds};
 
 const EVENTS: u64 = 1_000_000;
 
 /// Number of partitions. The mock cluster retains 5 MB of each.
 const PARTITIONS: i32 = 8;
 
-const BATCH: u64 = 10_000;
+const BATCH_SIZE: u64 = 10_000;
 
 const COLUMNS: &str = "(n bigint PRIMARY KEY, author text, content text)";
 
@@ -58,21 +58,21 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
         .await?;
     atoll_client.query(&format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", postgres.url("postgres"))).await?;
     atoll_client.query("CREATE TOPIC posts (n bigint, author text, content text) TABLESPACE bus").await?;
-    let (mut seconds, mut processor) = ([vec![], vec![]], [vec![], vec![]]);
+    let (mut seconds, mut cpu_seconds) = ([vec![], vec![]], [vec![], vec![]]);
     for round in 0..options.rounds {
         term::eprint_line(format_args!("kafka: round {} of {}", round + 1, options.rounds));
-        for (at, process) in [atoll.process(), Some(std::process::id())].into_iter().enumerate() {
+        for (variant, process) in [atoll.process(), Some(std::process::id())].into_iter().enumerate() {
             postgres_client.query("CHECKPOINT").await?;
-            let client = if at == 0 { &mut atoll_client } else { &mut postgres_client };
-            let (began, used) = (Instant::now(), processor_seconds(process));
-            if at == 0 {
+            let client = if variant == 0 { &mut atoll_client } else { &mut postgres_client };
+            let (started_at, cpu_used) = (Instant::now(), process_cpu_seconds(process));
+            if variant == 0 {
                 consume_with_atoll(client).await?
             } else {
                 consume_by_hand(&config, client).await?
             }
-            seconds[at].push(began.elapsed().as_secs_f64());
-            processor[at].push(processor_seconds(process) - used);
-            if number(client, "SELECT count(*) FROM done").await? != EVENTS {
+            seconds[variant].push(started_at.elapsed().as_secs_f64());
+            cpu_seconds[variant].push(process_cpu_seconds(process) - cpu_used);
+            if query_number(client, "SELECT count(*) FROM done").await? != EVENTS {
                 return Err(BenchError::Unexpected("events are missing".into()));
             }
             client.query("DROP TABLE IF EXISTS done, offsets CASCADE").await?;
@@ -80,10 +80,10 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     }
     let title = format!("Kafka: a backlog of {} events into a PostgreSQL table", term::thousands(EVENTS));
     let mut table = Table::new(title, &["consumer", "events/s", "ratio", "consumer CPU seconds"]);
-    let rate = |at: usize| EVENTS as f64 / median(&seconds[at]);
-    for (at, name) in ["Atoll", "hand-written: librdkafka and COPY"].into_iter().enumerate() {
-        let used = format!("{:.2}", median(&processor[at]));
-        table.row([name.to_owned(), term::thousands(rate(at) as u64), ratio(rate(at), rate(1)), used]);
+    let rate = |variant: usize| EVENTS as f64 / median(&seconds[variant]);
+    for (variant, name) in ["Atoll", "hand-written: librdkafka and COPY"].into_iter().enumerate() {
+        let cpu_used = format!("{:.2}", median(&cpu_seconds[variant]));
+        table.row([name.to_owned(), term::thousands(rate(variant) as u64), ratio(rate(variant), rate(1)), cpu_used]);
     }
     table.note(format!(
         "Median of {} alternating rounds. The broker is librdkafka's mock cluster, which runs in the \
@@ -99,7 +99,7 @@ fn fill(config: &ClientConfig) -> Result<(), KafkaError> {
         let event = format!(r#"{{"n":{n},"author":"user {}","content":"Hello World, for the {n}th time!"}}"#, n % 1000);
         let record = BaseRecord::<(), _>::to("posts").partition(n as i32 % PARTITIONS).payload(&event);
         producer.send(record).map_err(|(error, _)| error)?;
-        if (n + 1) % (5 * BATCH) == 0 {
+        if (n + 1) % (5 * BATCH_SIZE) == 0 {
             producer.flush(Duration::from_secs(60))?;
         }
     }
@@ -109,7 +109,7 @@ fn fill(config: &ClientConfig) -> Result<(), KafkaError> {
 async fn consume_with_atoll(client: &mut Client) -> Result<(), BenchError> {
     client.query(&format!("CREATE TABLE done {COLUMNS} WITH (fragments = 1) TABLESPACE pg")).await?;
     client.query("CREATE CONSUMER done ON posts AS INSERT INTO done SELECT n, author, content FROM posts").await?;
-    while number(client, "SELECT coalesce(sum(next_offset), 0) FROM atoll.waiting_done").await? < EVENTS {
+    while query_number(client, "SELECT coalesce(sum(next_offset), 0) FROM atoll.waiting_done").await? < EVENTS {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     Ok(())
@@ -126,9 +126,9 @@ async fn consume_by_hand(config: &ClientConfig, client: &mut Client) -> Result<(
     (0..PARTITIONS).try_for_each(|partition| partitions.add_partition_offset("posts", partition, Offset::Offset(0)))?;
     consumer.assign(&partitions)?;
     let (mut offsets, mut lines) = ([0; PARTITIONS as usize], String::new());
-    for _ in 0..EVENTS / BATCH {
+    for _ in 0..EVENTS / BATCH_SIZE {
         lines.clear();
-        for message in consumer.iter().take(BATCH as usize) {
+        for message in consumer.iter().take(BATCH_SIZE as usize) {
             let message = message?;
             let event = serde_json::from_slice(message.payload().unwrap_or_default());
             let Event { n, author, content } = event.map_err(|error| BenchError::Unexpected(error.to_string()))?;

@@ -13,6 +13,7 @@ mod http;
 mod kafka;
 mod leaderless;
 mod local_cluster;
+mod monitoring;
 mod nodes;
 mod pgbench;
 mod quorum;
@@ -21,7 +22,6 @@ mod servers;
 mod sites;
 mod tpcb;
 mod tpch;
-mod watching;
 
 use std::io;
 use std::path::PathBuf;
@@ -167,24 +167,24 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
     }
     let bin = servers::postgres_bin(args.pg_bin.as_deref())?;
     let atoll = Server::atoll().await?;
-    let idle = atoll.memory();
+    let idle_memory = atoll.resident_bytes();
     let postgres = Server::postgres(args.pg_bin.as_deref(), &[]).await?;
     let mut client = postgres.target.connect().await?;
     let version = client.parameter("server_version").unwrap_or("of unknown version").to_owned();
     client.query("SELECT 1").await?;
     client.close().await;
-    let both = [&atoll, &postgres];
+    let server_pair = [&atoll, &postgres];
 
     let mut out = io::stdout();
     if !host.is_optimized {
         writeln!(out, "**{NOT_OPTIMIZED}**\n")?;
     }
-    writeln!(out, "Machine: {}.", report::machine())?;
+    writeln!(out, "Machine: {}.", report::describe_machine())?;
     writeln!(out, "Atoll {} and PostgreSQL {version}, both with default settings.", env!("CARGO_PKG_VERSION"))?;
     let command: Vec<String> = std::env::args().skip(1).collect();
     writeln!(out, "Command: `atoll {}`.", command.join(" "))?;
-    if let Some(idle) = idle {
-        writeln!(out, "Atoll's memory after start: {} MiB.", idle >> 20)?;
+    if let Some(idle_memory) = idle_memory {
+        writeln!(out, "Atoll's memory after start: {} MiB.", idle_memory >> 20)?;
     }
     let pgbench = pgbench::Options {
         bin: &bin,
@@ -200,18 +200,18 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
             continue;
         }
         let tables = match benchmark {
-            Benchmark::Pgbench => pgbench::run(both, &pgbench).await.map(|table| vec![table]),
-            Benchmark::Everyday => everyday::run(both, &pgbench).await.map(|table| vec![table]),
-            Benchmark::Copy => copy::run(both, "", args.copy_scale, args.rounds).await.map(|table| vec![table]),
-            Benchmark::Events => events::run(both, args.rounds).await.map(|table| vec![table]),
+            Benchmark::Pgbench => pgbench::run(server_pair, &pgbench).await.map(|table| vec![table]),
+            Benchmark::Everyday => everyday::run(server_pair, &pgbench).await.map(|table| vec![table]),
+            Benchmark::Copy => copy::run(server_pair, "", args.copy_scale, args.rounds).await.map(|table| vec![table]),
+            Benchmark::Events => events::run(server_pair, args.rounds).await.map(|table| vec![table]),
             Benchmark::Kafka => kafka::run(&pgbench).await.map(|table| vec![table]),
-            Benchmark::Endpoints => endpoints::run(both, &pgbench).await.map(|table| vec![table]),
-            Benchmark::Watching => watching::run(&pgbench).await.map(|table| vec![table]),
+            Benchmark::Endpoints => endpoints::run(server_pair, &pgbench).await.map(|table| vec![table]),
+            Benchmark::Watching => monitoring::run(&pgbench).await.map(|table| vec![table]),
             Benchmark::Sites => sites::run(&pgbench, args.copy_scale).await,
             Benchmark::Nodes => nodes::run(&atoll, &pgbench).await.map(Vec::from),
             Benchmark::Quorum => quorum::run(&pgbench, &args.etcd).await,
             Benchmark::Leaderless => leaderless::run(&pgbench, &args.garage, args.outage_seconds).await,
-            _ => tpch::run(both, args.tpch_scale, args.rounds).await.map(|table| vec![table]),
+            _ => tpch::run(server_pair, args.tpch_scale, args.rounds).await.map(|table| vec![table]),
         };
         match tables {
             Ok(tables) => {

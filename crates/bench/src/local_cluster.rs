@@ -33,21 +33,21 @@ pub async fn query_values(server: &Server, sql: &str) -> Result<Vec<String>, Ben
 
 /// Fails unless a query returns the count `expected`.
 pub async fn check_count(server: &Server, sql: &str, expected: usize) -> Result<(), BenchError> {
-    let found = query_values(server, sql).await?.concat();
-    if found == expected.to_string() {
+    let actual = query_values(server, sql).await?.concat();
+    if actual == expected.to_string() {
         Ok(())
     } else {
-        Err(unexpected(format!("{sql}: expected {expected}, found {found}")))
+        Err(unexpected(format!("{sql}: expected {expected}, found {actual}")))
     }
 }
 
 /// Starts a cluster of three nodes, which share `memory` bytes.
-pub async fn nodes(memory: u64) -> Result<Vec<Server>, BenchError> {
+pub async fn start_cluster(memory: u64) -> Result<Vec<Server>, BenchError> {
     let (mut nodes, first) = (vec![], format!("127.0.0.1:{}", free_port()?));
     let share = (memory / NODE_SITES.len() as u64).to_string();
     for id in 1..=NODE_SITES.len() {
-        let (number, own) = (id.to_string(), format!("127.0.0.1:{}", free_port()?));
-        let address_flags: &[&str] = if id == 1 { &[&first] } else { &[&own, "--join", &first] };
+        let (number, own_address) = (id.to_string(), format!("127.0.0.1:{}", free_port()?));
+        let address_flags: &[&str] = if id == 1 { &[&first] } else { &[&own_address, "--join", &first] };
         let flags: &[&str] = &["--limits-total-memory", &share, "--node-id", &number, "--cluster-addr"];
         nodes.push(Server::atoll_with(&[flags, address_flags].concat()).await?);
     }

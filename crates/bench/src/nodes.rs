@@ -19,22 +19,22 @@ const WRITES: &str = "\\set id random(:first, :first + 99999)\nUPDATE counters S
 
 /// Runs the cluster benchmarks.
 pub async fn run(standalone: &Server, options: &Options<'_>) -> Result<[Table; 2], BenchError> {
-    let nodes = local_cluster::nodes(options.memory).await?;
+    let nodes = local_cluster::start_cluster(options.memory).await?;
     Ok([reads(standalone, &nodes, options).await?, writes(standalone, &nodes, options).await?])
 }
 
 /// Returns a handle to a cluster node, with its name in the report.
 fn named_node(nodes: &[Server], name: &'static str, node: usize) -> Server {
-    Server::running(name, nodes[node].target.clone(), nodes[node].port)
+    Server::unmanaged(name, nodes[node].target.clone(), nodes[node].port)
 }
 
 async fn reads(standalone: &Server, nodes: &[Server], options: &Options<'_>) -> Result<Table, BenchError> {
-    let all = [named_node(nodes, "the node that stores the row", 1), named_node(nodes, "another node", 2)];
+    let read_nodes = [named_node(nodes, "the node that stores the row", 1), named_node(nodes, "another node", 2)];
     fill(standalone, Layout::default(), options.scale).await?;
-    fill(&all[0], Layout::all("WITH (sites = 'node2')"), options.scale).await?;
+    fill(&read_nodes[0], Layout::all("WITH (sites = 'node2')"), options.scale).await?;
     let mut measured = [Vec::new(), Vec::new(), Vec::new()];
     for round in 1..=options.rounds {
-        for (server, measured) in [standalone, &all[0], &all[1]].into_iter().zip(&mut measured) {
+        for (server, measured) in [standalone, &read_nodes[0], &read_nodes[1]].into_iter().zip(&mut measured) {
             term::eprint_line(format_args!(
                 "pgbench, point reads: round {round} of {}, {}",
                 options.rounds, server.name
@@ -44,7 +44,7 @@ async fn reads(standalone: &Server, nodes: &[Server], options: &Options<'_>) -> 
     }
     let [standalone_tps, owner, other] = measured.map(|tps| median(&tps));
     let title = format!("Point reads through the nodes of a cluster, pgbench scale {}", options.scale);
-    let results = [("standalone server", standalone_tps), (all[0].name, owner), (all[1].name, other)];
+    let results = [("standalone server", standalone_tps), (read_nodes[0].name, owner), (read_nodes[1].name, other)];
     let mut table = Table::throughputs(title, "connected to", &results);
     table.note(format!(
         "Median of {} alternating rounds of {} s: select only, prepared, 8 clients. Higher is better.",
@@ -55,20 +55,22 @@ async fn reads(standalone: &Server, nodes: &[Server], options: &Options<'_>) -> 
 
 /// Measures three groups of three clients. In the cluster, each group writes rows that are local to its node.
 async fn writes(standalone: &Server, nodes: &[Server], options: &Options<'_>) -> Result<Table, BenchError> {
-    let three = [named_node(nodes, "node 1", 0), named_node(nodes, "node 2", 1), named_node(nodes, "node 3", 2)];
+    let cluster_nodes =
+        [named_node(nodes, "node 1", 0), named_node(nodes, "node 2", 1), named_node(nodes, "node 3", 2)];
     let script = tempfile::Builder::new().suffix(".sql").tempfile()?;
     std::fs::write(script.path(), WRITES)?;
     let columns = "(id int PRIMARY KEY, n bigint NOT NULL)";
     let mut statements = vec![format!("CREATE TABLE counters {columns} PARTITION BY RANGE (id)")];
-    for (at, site) in ["main", "node2", "node3"].into_iter().enumerate() {
-        let first = at as u32 * ROWS;
+    for (node_index, site) in ["main", "node2", "node3"].into_iter().enumerate() {
+        let first = node_index as u32 * ROWS;
         let bounds = format!("FROM ({first}) TO ({})", first + ROWS);
-        statements
-            .push(format!("CREATE TABLE counters_{at} PARTITION OF counters FOR VALUES {bounds} TABLESPACE {site}"));
+        statements.push(format!(
+            "CREATE TABLE counters_{node_index} PARTITION OF counters FOR VALUES {bounds} TABLESPACE {site}"
+        ));
     }
     let fill = format!("INSERT INTO counters SELECT g, 0 FROM generate_series(0, {}) g", 3 * ROWS - 1);
     for (server, statements) in
-        [(standalone, vec![format!("CREATE TABLE counters {columns}")]), (&three[0], statements)]
+        [(standalone, vec![format!("CREATE TABLE counters {columns}")]), (&cluster_nodes[0], statements)]
     {
         let mut client = server.target.connect().await?;
         for statement in statements.iter().chain([&fill]) {
@@ -77,14 +79,14 @@ async fn writes(standalone: &Server, nodes: &[Server], options: &Options<'_>) ->
         client.close().await;
     }
     let script = script.path().to_string_lossy();
-    let together = |servers: [&Server; 3]| {
-        let one = |at: usize| {
-            let first = format!("first={}", at as u32 * ROWS);
+    let total_tps = |servers: [&Server; 3]| {
+        let node_tps = |node_index: usize| {
+            let first = format!("first={}", node_index as u32 * ROWS);
             let arguments = ["-M", "prepared", "-c", "3", "-j", "1", "-f", &script, "-D", &first];
-            run_pgbench(servers[at], options.bin, &arguments, options.seconds).map(|results| results.tps)
+            run_pgbench(servers[node_index], options.bin, &arguments, options.seconds).map(|results| results.tps)
         };
         std::thread::scope(|scope| {
-            let running = [0, 1, 2].map(|at| scope.spawn(move || one(at)));
+            let running = [0, 1, 2].map(|node_index| scope.spawn(move || node_tps(node_index)));
             running
                 .into_iter()
                 .map(|thread| thread.join().expect("pgbench thread panicked"))
@@ -94,8 +96,8 @@ async fn writes(standalone: &Server, nodes: &[Server], options: &Options<'_>) ->
     let mut measured = [Vec::new(), Vec::new()];
     for round in 1..=options.rounds {
         term::eprint_line(format_args!("pgbench, writes of disjoint keys: round {round} of {}", options.rounds));
-        measured[0].push(together([standalone; 3])?);
-        measured[1].push(together([&three[0], &three[1], &three[2]])?);
+        measured[0].push(total_tps([standalone; 3])?);
+        measured[1].push(total_tps([&cluster_nodes[0], &cluster_nodes[1], &cluster_nodes[2]])?);
     }
     let [standalone_tps, cluster] = measured.map(|tps| median(&tps));
     let results = [("standalone server", standalone_tps), ("three nodes", cluster)];

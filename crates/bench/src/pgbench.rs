@@ -67,13 +67,13 @@ pub fn tables_by_branch(sites: &[&str], scale: u32) -> Vec<String> {
     // Each table, its partitioning column, and the number of values of that column per branch.
     let columns =
         [(ACCOUNTS_TABLE, "aid", ACCOUNTS), (branches, "bid", 1), (tellers, "tid", TELLERS), (history, "bid", 1)];
-    let split = |(statement, column, each): (&str, &str, u32)| {
+    let split = |(statement, column, values_per_branch): (&str, &str, u32)| {
         let name = statement.split(' ').nth(2).unwrap_or_default().to_owned();
         let count = sites.len() as u32;
-        let bound = move |at: u32| (scale * at / count) * each + 1;
-        let parts = (0..count).zip(sites).map(move |(at, site)| {
-            let from = if at == 0 { "MINVALUE".to_owned() } else { bound(at).to_string() };
-            let to = if at + 1 == count { "MAXVALUE".to_owned() } else { bound(at + 1).to_string() };
+        let bound = move |site_index: u32| (scale * site_index / count) * values_per_branch + 1;
+        let parts = (0..count).zip(sites).map(move |(site_index, site)| {
+            let from = if site_index == 0 { "MINVALUE".to_owned() } else { bound(site_index).to_string() };
+            let to = if site_index + 1 == count { "MAXVALUE".to_owned() } else { bound(site_index + 1).to_string() };
             format!(
                 "CREATE TABLE {name}_{site} PARTITION OF {name} FOR VALUES FROM ({from}) TO ({to}) TABLESPACE {site}"
             )
@@ -123,16 +123,16 @@ pub fn measure(
                 measured[i].push(run_pgbench(server, bin, arguments, seconds)?);
             }
         }
-        let middle =
+        let median_of =
             |i: usize, pick: fn(&PgbenchResult) -> f64| median(&measured[i].iter().map(pick).collect::<Vec<_>>());
         let [tps, latency] = [|f: &PgbenchResult| f.tps, |f: &PgbenchResult| f.latency_ms];
         table.row([
             name.to_owned(),
-            format!("{:.0}", middle(0, tps)),
-            format!("{:.0}", middle(1, tps)),
-            ratio(middle(0, tps), middle(1, tps)),
-            format!("{:.3} ms", middle(0, latency)),
-            format!("{:.3} ms", middle(1, latency)),
+            format!("{:.0}", median_of(0, tps)),
+            format!("{:.0}", median_of(1, tps)),
+            ratio(median_of(0, tps), median_of(1, tps)),
+            format!("{:.3} ms", median_of(0, latency)),
+            format!("{:.3} ms", median_of(1, latency)),
         ]);
     }
     table.note(format!(
@@ -157,15 +157,15 @@ pub async fn fill_tables(server: &Server, tables: &[String], scale: u32) -> Resu
     }
     let filler = |n: usize| " ".repeat(n);
     let mut rows: Vec<(&str, Vec<u8>)> = Vec::new();
-    let of = |count: u32, line: &dyn Fn(u32) -> String| (1..=count).flat_map(|i| line(i).into_bytes()).collect();
-    rows.push(("pgbench_branches", of(scale, &|i| format!("{i},0,\"{}\"\n", filler(88)))));
+    let csv_rows = |count: u32, line: &dyn Fn(u32) -> String| (1..=count).flat_map(|i| line(i).into_bytes()).collect();
+    rows.push(("pgbench_branches", csv_rows(scale, &|i| format!("{i},0,\"{}\"\n", filler(88)))));
     rows.push((
         "pgbench_tellers",
-        of(scale * TELLERS, &|i| format!("{i},{},0,\"{}\"\n", (i - 1) / TELLERS + 1, filler(84))),
+        csv_rows(scale * TELLERS, &|i| format!("{i},{},0,\"{}\"\n", (i - 1) / TELLERS + 1, filler(84))),
     ));
     rows.push((
         "pgbench_accounts",
-        of(scale * ACCOUNTS, &|i| format!("{i},{},0,\"{}\"\n", (i - 1) / ACCOUNTS + 1, filler(84))),
+        csv_rows(scale * ACCOUNTS, &|i| format!("{i},{},0,\"{}\"\n", (i - 1) / ACCOUNTS + 1, filler(84))),
     ));
     for (table, data) in rows {
         client.copy_start(&format!("COPY {table} FROM STDIN WITH (FORMAT csv)")).await?;

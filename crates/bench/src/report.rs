@@ -18,10 +18,10 @@ impl Table {
 
     /// Creates a table of throughputs, each with its ratio to the first. The second argument is the header of the name
     /// column.
-    pub fn throughputs(title: impl Into<String>, name_header: &'static str, all: &[(&str, f64)]) -> Self {
+    pub fn throughputs(title: impl Into<String>, name_header: &'static str, throughputs: &[(&str, f64)]) -> Self {
         let mut table = Self::new(title, &[name_header, "tps", "ratio"]);
-        let first = all.first().map_or(f64::NAN, |(_, tps)| *tps);
-        for (name, tps) in all {
+        let first = throughputs.first().map_or(f64::NAN, |(_, tps)| *tps);
+        for (name, tps) in throughputs {
             table.row([(*name).to_owned(), format!("{tps:.0}"), ratio(*tps, first)]);
         }
         table
@@ -81,7 +81,7 @@ pub fn ratio(a: f64, b: f64) -> String {
 }
 
 /// Returns a one-line description of this machine's CPU, memory and kernel.
-pub fn machine() -> String {
+pub fn describe_machine() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let field = |text: &str, name: &str| {
         text.lines()

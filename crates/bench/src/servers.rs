@@ -117,7 +117,7 @@ impl Server {
             .args(["--sql-addr", &format!("127.0.0.1:{port}"), "--http-addr", &format!("127.0.0.1:{http_port}")])
             .args(["--log-level", "warn"])
             .args(flags);
-        let mut server = Self::ready("Atoll", port, command, data, "atoll").await?;
+        let mut server = Self::start_and_wait("Atoll", port, command, data, "atoll").await?;
         server.http_port = http_port;
         Ok(server)
     }
@@ -153,15 +153,15 @@ impl Server {
             .args(settings.iter().flat_map(|setting| ["-c", setting]))
             .stdout(log.try_clone()?)
             .stderr(log);
-        Self::ready("PostgreSQL", port, command, data, "postgres").await
+        Self::start_and_wait("PostgreSQL", port, command, data, "postgres").await
     }
 
     /// Creates a handle to a server that is started and stopped elsewhere.
-    pub fn running(name: &'static str, target: Target, port: u16) -> Self {
+    pub fn unmanaged(name: &'static str, target: Target, port: u16) -> Self {
         Self { name, target, port, http_port: 0, process: None }
     }
 
-    async fn ready(
+    async fn start_and_wait(
         name: &'static str,
         port: u16,
         command: Command,
@@ -202,7 +202,7 @@ impl Server {
     }
 
     /// Returns the resident memory of the server process in bytes, from `/proc`.
-    pub fn memory(&self) -> Option<u64> {
+    pub fn resident_bytes(&self) -> Option<u64> {
         let pid = self.process()?;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?;
@@ -231,27 +231,27 @@ impl Drop for Process {
 }
 
 /// Returns the CPU time in seconds that a process has used, or NaN if `/proc` does not report it.
-pub fn processor_seconds(process: Option<u32>) -> f64 {
-    let used = || {
+pub fn process_cpu_seconds(process: Option<u32>) -> f64 {
+    let read_ticks = || {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", process?)).ok()?;
         // The fields after the name include user and system time, in hundredths of a second.
         let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
         ticks.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()
     };
-    used().map_or(f64::NAN, |ticks| ticks / 100.0)
+    read_ticks().map_or(f64::NAN, |ticks| ticks / 100.0)
 }
 
 /// Returns the directory of the PostgreSQL binaries.
-pub fn postgres_bin(given: Option<&Path>) -> Result<PathBuf, ServerError> {
-    if let Some(given) = given {
-        return Ok(given.to_owned());
+pub fn postgres_bin(configured_path: Option<&Path>) -> Result<PathBuf, ServerError> {
+    if let Some(configured_path) = configured_path {
+        return Ok(configured_path.to_owned());
     }
-    let mut found: Vec<PathBuf> = glob::glob("/usr/lib/postgresql/*/bin/postgres")
+    let mut candidates: Vec<PathBuf> = glob::glob("/usr/lib/postgresql/*/bin/postgres")
         .map(|paths| paths.flatten().filter_map(|p| p.parent().map(Path::to_owned)).collect())
         .unwrap_or_default();
     // Prefer version 15, which the published results use.
-    found.sort_by_key(|p| p.components().any(|c| c.as_os_str() == "15"));
-    found.pop().ok_or(ServerError::NoPostgres)
+    candidates.sort_by_key(|p| p.components().any(|c| c.as_os_str() == "15"));
+    candidates.pop().ok_or(ServerError::NoPostgres)
 }
 
 /// When running as root, makes the user `postgres` the owner of `directory` and returns its UID and GID.

@@ -51,7 +51,7 @@ pub async fn run(options: &Options<'_>, scale: f64) -> Result<Vec<Table>, BenchE
         run_all(&mut connect(server, "site").await?, TABLES).await?;
     }
     let scaled = Scale::of(scale);
-    let fill_in = |sql: &str| {
+    let substitute = |sql: &str| {
         [
             (":a'", format!("{}'", a.url("site"))),
             (":b'", format!("{}'", b.url("site"))),
@@ -62,31 +62,31 @@ pub async fn run(options: &Options<'_>, scale: f64) -> Result<Vec<Table>, BenchE
         .iter()
         .fold(sql.to_owned(), |sql, (name, value)| sql.replace(name, value))
     };
-    run_all(&mut atoll.target.connect().await?, &fill_in(ATOLL)).await?;
-    let queries = compare(&a, &atoll, [&a, &b], scaled, &fill_in(POSTGRES_FDW), options.rounds).await?;
+    run_all(&mut atoll.target.connect().await?, &substitute(ATOLL)).await?;
+    let queries = compare(&a, &atoll, [&a, &b], scaled, &substitute(POSTGRES_FDW), options.rounds).await?;
 
-    let both = [&atoll, &a];
+    let servers = [&atoll, &a];
     pgbench::fill(&a, Layout::default(), options.scale).await?;
     pgbench::fill(&atoll, Layout::all(ONE_SITE), options.scale).await?;
     run_all(&mut connect(&a, "site").await?, "VACUUM ANALYZE").await?;
     let title = format!("Point reads, scale {}, through Atoll vs. direct", options.scale);
-    let through = pgbench::measure(both, &[pgbench::SELECT_ONLY], options, title)?;
+    let point_reads = pgbench::measure(servers, &[pgbench::SELECT_ONLY], options, title)?;
     pgbench::fill(&atoll, Layout::all(FRAGMENTS), options.scale).await?;
     vacuum([&a, &b]).await?;
     let title = format!("pgbench, scale {}, two PostgreSQL servers vs. one", options.scale);
-    let transactions = pgbench::measure(both, &pgbench::RUNS, options, title)?;
-    let by_layout = tpcb::measure(both, [&a, &b], options).await?;
+    let transactions = pgbench::measure(servers, &pgbench::RUNS, options, title)?;
+    let by_layout = tpcb::measure(servers, [&a, &b], options).await?;
     pgbench::fill(&b, Layout::default(), options.scale).await?;
-    let bound = halves::measure([&a, &b], options)?;
+    let upper_bound = halves::measure([&a, &b], options)?;
     run_all(&mut atoll.target.connect().await?, "DROP TABLE reads").await?;
-    let copies = copy::run(both, FRAGMENTS, scale, options.rounds).await?;
+    let copy_results = copy::run(servers, FRAGMENTS, scale, options.rounds).await?;
     Ok(vec![
         queries,
-        through,
+        point_reads,
         transactions,
         by_layout,
-        bound,
-        copies.with_title("COPY into two PostgreSQL servers vs. one"),
+        upper_bound,
+        copy_results.with_title("COPY into two PostgreSQL servers vs. one"),
     ])
 }
 
@@ -152,14 +152,14 @@ async fn compare(
         };
         let verdict =
             others.iter().flatten().find_map(|other| difference(atoll_result, other)).unwrap_or_else(|| "same".into());
-        let [atoll, plain, tuned] = [0, 1, 2].map(|i| median(&ms[i]));
-        let shown = |ms: f64| format!("{ms:.1}");
+        let [atoll, untuned, tuned] = [0, 1, 2].map(|i| median(&ms[i]));
+        let format_ms = |ms: f64| format!("{ms:.1}");
         table.row([
             name.to_owned(),
-            shown(atoll),
-            shown(plain),
-            ratio(plain, atoll),
-            shown(tuned),
+            format_ms(atoll),
+            format_ms(untuned),
+            ratio(untuned, atoll),
+            format_ms(tuned),
             ratio(tuned, atoll),
             verdict,
         ]);

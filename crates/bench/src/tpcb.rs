@@ -11,7 +11,7 @@ use super::report::Table;
 use super::servers::Server;
 use super::sites::{FRAGMENTS, ONE_SITE, vacuum};
 
-const STANDARD: &str = include_str!("sites/tpcb.sql");
+const STANDARD_SCRIPT: &str = include_str!("sites/tpcb.sql");
 
 /// Placements of the accounts and the other three tables for pgbench's script.
 const LAYOUTS: [(&str, Layout<'_>); 2] = [
@@ -27,23 +27,27 @@ const LAYOUTS: [(&str, Layout<'_>); 2] = [
 
 /// Runs TPC-B against Atoll and against a PostgreSQL server whose tables are already loaded. `sites` are the PostgreSQL
 /// servers that serve as Atoll's sites `a` and `b`.
-pub async fn measure(both: [&Server; 2], sites: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
+pub async fn measure(servers: [&Server; 2], sites: [&Server; 2], options: &Options<'_>) -> Result<Table, BenchError> {
     let directory = tempfile::TempDir::with_prefix("atoll-bench-tpcb-")?;
     let script = directory.path().join("tpcb.sql");
-    std::fs::write(&script, STANDARD)?;
+    std::fs::write(&script, STANDARD_SCRIPT)?;
     let (script, scale) = (script.to_string_lossy(), options.scale.to_string());
-    let (_, usual) = TPC_B;
-    let standard = [usual, &["-s", &scale, "-f", &script]].concat();
+    let (_, default_arguments) = TPC_B;
+    let standard_arguments = [default_arguments, &["-s", &scale, "-f", &script]].concat();
 
-    let mut runs: Vec<_> = LAYOUTS.iter().map(|(name, layout)| (*name, usual, layout.tables())).collect();
+    let mut runs: Vec<_> = LAYOUTS.iter().map(|(name, layout)| (*name, default_arguments, layout.tables())).collect();
     let by_branch = tables_by_branch(&["a", "b"], options.scale);
-    runs.push(("standard TPC-B account selection; two PostgreSQL servers, split by branch", &standard, by_branch));
-    let mut measured = vec![];
+    runs.push((
+        "standard TPC-B account selection; two PostgreSQL servers, split by branch",
+        &standard_arguments,
+        by_branch,
+    ));
+    let mut results = vec![];
     for (name, arguments, tables) in runs {
-        fill_tables(both[0], &tables, options.scale).await?;
+        fill_tables(servers[0], &tables, options.scale).await?;
         vacuum(sites).await?;
         let title = "TPC-B over two sites, prepared, 8 clients";
-        measured.push(pgbench::measure(both, &[(name, arguments)], options, title.to_owned())?);
+        results.push(pgbench::measure(servers, &[(name, arguments)], options, title.to_owned())?);
     }
-    measured.into_iter().reduce(Table::concat).ok_or_else(|| BenchError::Unexpected("nothing was measured".into()))
+    results.into_iter().reduce(Table::concat).ok_or_else(|| BenchError::Unexpected("nothing was measured".into()))
 }

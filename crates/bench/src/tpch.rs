@@ -34,7 +34,7 @@ pub async fn run(servers: [&Server; 2], scale: f64, rounds: u32) -> Result<Table
     }
     let mut table =
         Table::new(format!("TPC-H, scale {scale}"), &["query", "Atoll, ms", "PostgreSQL, ms", "time ratio", "results"]);
-    let (mut totals, mut firsts, mut differing) = ([0.0, 0.0], [0.0, 0.0], 0);
+    let (mut totals, mut warmup_ms, mut mismatches) = ([0.0, 0.0], [0.0, 0.0], 0);
     let mut clients = [servers[0].target.connect().await?, servers[1].target.connect().await?];
     for (name, sql) in queries(scale) {
         let mut results: [Option<QueryResult>; 2] = [None, None];
@@ -53,11 +53,11 @@ pub async fn run(servers: [&Server; 2], scale: f64, rounds: u32) -> Result<Table
                     }
                     Err(e) => return Err(e.into()),
                 }
-                let took = started.elapsed().as_secs_f64() * 1e3;
+                let elapsed_ms = started.elapsed().as_secs_f64() * 1e3;
                 if round == 0 {
-                    firsts[i] += took;
+                    warmup_ms[i] += elapsed_ms;
                 } else {
-                    ms[i].push(took);
+                    ms[i].push(elapsed_ms);
                 }
             }
         }
@@ -66,7 +66,7 @@ pub async fn run(servers: [&Server; 2], scale: f64, rounds: u32) -> Result<Table
             (None, [Some(a), Some(b)]) => difference(a, b).unwrap_or_else(|| "same".into()),
             _ => "no round was run".into(),
         };
-        differing += u32::from(verdict != "same");
+        mismatches += u32::from(verdict != "same");
         let times = [median(&ms[0]), median(&ms[1])];
         totals[0] += times[0];
         totals[1] += times[1];
@@ -77,12 +77,12 @@ pub async fn run(servers: [&Server; 2], scale: f64, rounds: u32) -> Result<Table
         format!("{:.1}", totals[0]),
         format!("{:.1}", totals[1]),
         ratio(totals[0], totals[1]),
-        format!("{} of 22 match", 22 - differing),
+        format!("{} of 22 match", 22 - mismatches),
     ]);
     table.note(format!(
         "Median of {rounds} rounds after one warm-up round, alternating between the servers, on one \
 connection. Lower is better. The warm-up rounds took {:.1} ms and {:.1} ms.",
-        firsts[0], firsts[1]
+        warmup_ms[0], warmup_ms[1]
     ));
     Ok(table)
 }
@@ -122,14 +122,14 @@ async fn copy(client: &mut Client, table: &str, rows: impl Iterator<Item = impl 
     use std::io::Write;
     let start = format!("COPY {table} FROM STDIN WITH (FORMAT csv)");
     client.copy_start(&start).await?;
-    let (mut chunk, mut sent, mut loaded) = (Vec::with_capacity(CHUNK_BYTES + 4096), 0u64, 0);
+    let (mut chunk, mut rows_sent, mut rows_loaded) = (Vec::with_capacity(CHUNK_BYTES + 4096), 0u64, 0);
     for row in rows {
         writeln!(chunk, "{row}")?;
-        sent += 1;
-        if sent % ROWS_PER_COPY == 0 {
+        rows_sent += 1;
+        if rows_sent % ROWS_PER_COPY == 0 {
             client.copy_data(&chunk).await?;
             chunk.clear();
-            loaded += client.copy_end().await?;
+            rows_loaded += client.copy_end().await?;
             client.copy_start(&start).await?;
         }
         if chunk.len() >= CHUNK_BYTES {
@@ -138,9 +138,9 @@ async fn copy(client: &mut Client, table: &str, rows: impl Iterator<Item = impl 
         }
     }
     client.copy_data(&chunk).await?;
-    loaded += client.copy_end().await?;
-    if loaded != sent {
-        return Err(BenchError::Unexpected(format!("{table}: {loaded} of {sent} rows were loaded")));
+    rows_loaded += client.copy_end().await?;
+    if rows_loaded != rows_sent {
+        return Err(BenchError::Unexpected(format!("{table}: {rows_loaded} of {rows_sent} rows were loaded")));
     }
     Ok(())
 }
@@ -156,7 +156,7 @@ pub fn difference(a: &QueryResult, b: &QueryResult) -> Option<String> {
         }
         for column in 0..x.len() {
             let (x, y) = (x.get(column), y.get(column));
-            if !same(x.as_deref(), y.as_deref()) {
+            if !values_match(x.as_deref(), y.as_deref()) {
                 let show = |v: Option<&str>| v.unwrap_or("NULL").to_owned();
                 return Some(format!("row {}: {}, not {}", n + 1, show(x.as_deref()), show(y.as_deref())));
             }
@@ -165,7 +165,7 @@ pub fn difference(a: &QueryResult, b: &QueryResult) -> Option<String> {
     None
 }
 
-fn same(x: Option<&str>, y: Option<&str>) -> bool {
+fn values_match(x: Option<&str>, y: Option<&str>) -> bool {
     match (x, y) {
         (Some(x), Some(y)) if x != y => match (x.parse::<f64>(), y.parse::<f64>()) {
             (Ok(x), Ok(y)) => (x - y).abs() <= TOLERANCE * x.abs().max(y.abs()),
@@ -190,8 +190,12 @@ mod tests {
 
     #[test]
     fn comparison_tolerates_only_rounding_differences() {
-        assert!(same(Some("25.5193"), Some("25.51930000000001")));
-        assert!(same(None, None) && same(Some("a"), Some("a")));
-        assert!(!same(Some("1"), None) && !same(Some("100"), Some("101")) && !same(Some("a"), Some("b")));
+        assert!(values_match(Some("25.5193"), Some("25.51930000000001")));
+        assert!(values_match(None, None) && values_match(Some("a"), Some("a")));
+        assert!(
+            !values_match(Some("1"), None)
+                && !values_match(Some("100"), Some("101"))
+                && !values_match(Some("a"), Some("b"))
+        );
     }
 }

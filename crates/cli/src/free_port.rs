@@ -9,13 +9,13 @@ const RANGE: std::ops::Range<u16> = 12_000..32_000;
 
 /// Returns a loopback port that is currently unused.
 pub fn free_port() -> io::Result<u16> {
-    let mut last = None;
+    let mut last_error = None;
     for _ in 0..100 {
         let port = rand::random_range(RANGE);
         match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
             Ok(_) => return Ok(port),
-            Err(error) => last = Some(error),
+            Err(error) => last_error = Some(error),
         }
     }
-    Err(last.unwrap_or_else(|| io::ErrorKind::AddrInUse.into()))
+    Err(last_error.unwrap_or_else(|| io::ErrorKind::AddrInUse.into()))
 }

@@ -110,14 +110,14 @@ impl Table {
     fn write_row(self, n: u64, scale: Scale, out: &mut Vec<u8>) -> std::io::Result<()> {
         let mut random = Random::new(self, n);
         match self {
-            Self::Users => user(n, &mut random, out),
-            Self::Articles => article(n, &mut random, out),
-            Self::Reads => read(n, scale, &mut random, out),
+            Self::Users => write_user(n, &mut random, out),
+            Self::Articles => write_article(n, &mut random, out),
+            Self::Reads => write_read(n, scale, &mut random, out),
         }
     }
 }
 
-fn user(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
+fn write_user(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
     let beijing = random.chance(60);
     let (given, family) = (random.pick(&GIVEN), random.pick(&FAMILY));
     writeln!(
@@ -137,7 +137,7 @@ fn user(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
     )
 }
 
-fn article(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
+fn write_article(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
     let science = random.chance(45);
     let (verb, topic, place) = (random.pick(&VERBS), random.pick(&TOPICS), random.pick(&PLACES));
     let author = random.pick(&FAMILY);
@@ -155,17 +155,17 @@ fn article(n: u64, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()
     )
 }
 
-fn read(n: u64, scale: Scale, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
+fn write_read(n: u64, scale: Scale, random: &mut Random, out: &mut Vec<u8>) -> std::io::Result<()> {
     // Reads are roughly in time order. Article popularity is skewed toward a few articles.
     let span = DAYS * SECONDS_PER_DAY;
-    let at = (n * (span - 3600) / scale.reads.max(1) + random.below(3600)).min(span - 1);
+    let read_at_seconds = (n * (span - 3600) / scale.reads.max(1) + random.below(3600)).min(span - 1);
     let skewed = random.fraction().powi(3);
     let aid = ((skewed * scale.articles as f64) as u64).min(scale.articles - 1);
     writeln!(
         out,
         "{n},u{},a{aid},{},{},{},{},{}",
         random.below(scale.users),
-        timestamp(at, 0),
+        timestamp(read_at_seconds, 0),
         5 + random.below(300),
         flag(random.chance(33)),
         flag(random.chance(10)),
@@ -180,13 +180,13 @@ fn flag(on: bool) -> char {
 /// Formats the time `days` days and `seconds` seconds after `FIRST_DAY` as `YYYY-MM-DD HH:MM:SS`.
 fn timestamp(seconds: u64, days: i64) -> String {
     let (day, second) = (FIRST_DAY + days + (seconds / SECONDS_PER_DAY) as i64, seconds % SECONDS_PER_DAY);
-    let (year, month, date) = civil(day);
+    let (year, month, date) = civil_from_days(day);
     format!("{year}-{month:02}-{date:02} {:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60)
 }
 
 /// Converts non-negative days since 1970-01-01 to year, month and day (Howard Hinnant, *chrono-compatible low-level
 /// date algorithms*).
-fn civil(days: i64) -> (i64, i64, i64) {
+fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let z = days + 719_468;
     let era = z / 146_097;
     let doe = z % 146_097;
@@ -286,10 +286,10 @@ mod tests {
 
     #[test]
     fn converts_days_to_dates() {
-        assert_eq!(civil(0), (1970, 1, 1));
-        assert_eq!(civil(FIRST_DAY), (2026, 1, 1));
-        assert_eq!(civil(FIRST_DAY - 1), (2025, 12, 31));
-        assert_eq!(civil(19_782), (2024, 2, 29));
+        assert_eq!(civil_from_days(0), (1970, 1, 1));
+        assert_eq!(civil_from_days(FIRST_DAY), (2026, 1, 1));
+        assert_eq!(civil_from_days(FIRST_DAY - 1), (2025, 12, 31));
+        assert_eq!(civil_from_days(19_782), (2024, 2, 29));
         assert_eq!(timestamp(86_399 + 86_400, 0), "2026-01-02 23:59:59");
     }
 

@@ -31,10 +31,10 @@ impl StopSignals {
 
     /// Waits for a second stop request, ignoring duplicates of the signal that just arrived.
     pub async fn next_distinct(&mut self) -> &'static str {
-        let before = Instant::now();
+        let started = Instant::now();
         loop {
             let name = self.next().await;
-            if before.elapsed() >= DUPLICATE_SIGNAL_WINDOW {
+            if started.elapsed() >= DUPLICATE_SIGNAL_WINDOW {
                 return name;
             }
         }

@@ -97,8 +97,8 @@ pub struct Statistics {
 /// A cached routing map and its expiry.
 struct CachedMap {
     map: Arc<RoutingMap>,
-    since: Instant,
-    lasts: Duration,
+    fetched_at: Instant,
+    ttl: Duration,
 }
 
 /// A session with a cluster. Runs one statement at a time, each in its own transaction. Use one client per concurrent
@@ -113,8 +113,8 @@ pub struct Client<T = NoTls> {
 
 /// The retry state of one operation.
 struct Attempts {
-    until: Instant,
-    made: usize,
+    deadline: Instant,
+    retries: usize,
 }
 
 impl<T> Client<T>
@@ -169,10 +169,11 @@ where
     /// # Errors
     /// 22023 for an invalid clock.
     pub async fn follow(&mut self, clock: &str) -> Result<(), Error> {
-        let (mut attempts, own) = (self.attempts(), self.clock.clone());
+        let (mut attempts, own_clock) = (self.attempts(), self.clock.clone());
         self.clock = loop {
-            let at = self.nodes.choose(&[], true);
-            match self.with_node(at, async |connection| connection.add_clocks([&own, clock]).await).await {
+            let node_index = self.nodes.choose(&[], true);
+            match self.with_node(node_index, async |connection| connection.add_clocks([&own_clock, clock]).await).await
+            {
                 Ok(merged) => break merged,
                 Err(error) => self.wait_before_retry(&mut attempts, error).await?,
             }
@@ -200,7 +201,7 @@ where
         // True once any attempt may have been applied.
         let mut is_in_doubt = false;
         loop {
-            let at = self.nodes.choose(&owners, read_only && self.options.balances_reads);
+            let node_index = self.nodes.choose(&owners, read_only && self.options.balances_reads);
             let settings = Settings { read_only, request_id: request_id.clone(), clock: self.clock.clone() };
             let (mut is_sent, mut final_settings, mut is_forwarded) = (false, None, false);
             let attempt = async |connection: &mut Connection| {
@@ -210,21 +211,21 @@ where
                 (final_settings, is_forwarded) = (reported, connection.take_forwarded());
                 result
             };
-            let result = self.with_node(at, attempt).await;
+            let result = self.with_node(node_index, attempt).await;
             let [clock, last_write] = final_settings.unwrap_or([settings.clock, String::new()]);
             self.clock = clock;
             self.statistics.forwarded += u64::from(is_forwarded);
             // Refresh the map soon. If the request ID was rejected, the table may have been replaced since the map was
             // fetched.
             if is_forwarded || request_id.is_some() && result.as_ref().is_err_and(Error::is_unsupported) {
-                self.maps.entry(key.table.clone()).and_modify(|cached| cached.lasts = MIN_MAP_TTL);
+                self.maps.entry(key.table.clone()).and_modify(|cached| cached.ttl = MIN_MAP_TTL);
             }
             let already_applied = Written { count: None, rows: vec![], achieved: None };
             let error = match result {
                 // A retry that changes no rows does not check the request ID, so an earlier attempt may have succeeded.
                 Ok((_, 0)) if is_in_doubt => return Ok(already_applied),
                 Ok((rows, count)) => {
-                    self.statistics.answered[at] += 1;
+                    self.statistics.answered[node_index] += 1;
                     let achieved = Achieved::parse(&last_write).filter(|_| count > 0 && request_id.is_some());
                     return Ok(Written { count: Some(count), rows, achieved });
                 }
@@ -243,12 +244,12 @@ where
 
     /// Returns the routing map of a table, fetching it if it is missing or expired.
     async fn map(&mut self, table: &str, attempts: &mut Attempts) -> Result<Arc<RoutingMap>, Error> {
-        if let Some(cached) = self.maps.get(table).filter(|cached| cached.since.elapsed() < cached.lasts) {
+        if let Some(cached) = self.maps.get(table).filter(|cached| cached.fetched_at.elapsed() < cached.ttl) {
             return Ok(cached.map.clone());
         }
         let map = loop {
-            let at = self.nodes.choose(&[], true);
-            match self.with_node(at, async |connection| RoutingMap::fetch(connection, table).await).await {
+            let node_index = self.nodes.choose(&[], true);
+            match self.with_node(node_index, async |connection| RoutingMap::fetch(connection, table).await).await {
                 Ok(map) => break Arc::new(map),
                 Err(error) => self.wait_before_retry(attempts, error).await?,
             }
@@ -258,30 +259,31 @@ where
             self.maps.clear();
         }
         let ttl = if map.has_table() { MAX_MAP_TTL } else { MIN_MAP_TTL };
-        self.maps.insert(table.to_owned(), CachedMap { map: map.clone(), since: Instant::now(), lasts: ttl });
+        self.maps.insert(table.to_owned(), CachedMap { map: map.clone(), fetched_at: Instant::now(), ttl: ttl });
         Ok(map)
     }
 
     /// Runs `work` on a node's connection, subject to the attempt timeout.
     async fn with_node<R>(
         &mut self,
-        at: usize,
+        node_index: usize,
         work: impl AsyncFnOnce(&mut Connection) -> Result<R, Error>,
     ) -> Result<R, Error> {
-        let mut connection = self.nodes.take(at).await.inspect_err(|_| self.nodes.mark_failed(at))?;
-        let time = self.options.attempt_timeout;
-        let done = timeout(time, work(&mut connection)).await.unwrap_or(Err(Error::Timeout(time)));
-        if done.as_ref().is_err_and(Error::is_node_failure) {
-            self.nodes.mark_failed(at);
+        let mut connection = self.nodes.take(node_index).await.inspect_err(|_| self.nodes.mark_failed(node_index))?;
+        let attempt_timeout = self.options.attempt_timeout;
+        let result =
+            timeout(attempt_timeout, work(&mut connection)).await.unwrap_or(Err(Error::Timeout(attempt_timeout)));
+        if result.as_ref().is_err_and(Error::is_node_failure) {
+            self.nodes.mark_failed(node_index);
         }
-        if !done.as_ref().is_err_and(Error::is_connection_lost) {
-            self.nodes.put_back(at, connection);
+        if !result.as_ref().is_err_and(Error::is_connection_lost) {
+            self.nodes.put_back(node_index, connection);
         }
-        done
+        result
     }
 
     fn attempts(&self) -> Attempts {
-        Attempts { until: Instant::now() + self.options.patience, made: 0 }
+        Attempts { deadline: Instant::now() + self.options.patience, retries: 0 }
     }
 
     /// Waits until the next attempt should start.
@@ -289,12 +291,12 @@ where
     /// # Errors
     /// Returns `error` if it is not retryable or the deadline has passed.
     async fn wait_before_retry(&mut self, attempts: &mut Attempts, error: Error) -> Result<(), Error> {
-        if !error.is_retryable() || Instant::now() >= attempts.until {
+        if !error.is_retryable() || Instant::now() >= attempts.deadline {
             return Err(error);
         }
-        attempts.made += 1;
+        attempts.retries += 1;
         self.statistics.retries += 1;
-        if attempts.made >= self.nodes.count() {
+        if attempts.retries >= self.nodes.count() {
             sleep(RETRY_DELAY).await;
         }
         Ok(())

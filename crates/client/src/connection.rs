@@ -65,8 +65,8 @@ impl Connection {
         });
         let mut connection =
             Connection { client, task, node: None, has_forwarded, statements: HashMap::new(), settings: None };
-        let hello = "SET atoll.forwarding = notice; SELECT node FROM atoll.nodes WHERE is_this";
-        let node = values(connection.client.simple_query(hello).await?).pop();
+        let setup_sql = "SET atoll.forwarding = notice; SELECT node FROM atoll.nodes WHERE is_this";
+        let node = first_column_values(connection.client.simple_query(setup_sql).await?).pop();
         connection.node = node.and_then(|node| node.parse().ok()).map(NodeId);
         Ok(connection)
     }
@@ -84,7 +84,7 @@ impl Connection {
     pub(crate) async fn add_clocks(&mut self, clocks: [&str; 2]) -> Result<String, Error> {
         self.settings = None;
         let set = clocks.map(|clock| format!("SET atoll.session_clock = {}; ", literal(clock))).concat();
-        Ok(values(self.client.simple_query(&(set + "SHOW atoll.session_clock")).await?).concat())
+        Ok(first_column_values(self.client.simple_query(&(set + "SHOW atoll.session_clock")).await?).concat())
     }
 
     pub(crate) async fn prepare(&mut self, sql: &str) -> Result<Statement, Error> {
@@ -122,7 +122,7 @@ impl Connection {
         // Requests are sent in the order in which they are first polled.
         let (before, result, after): (_, Result<_, Error>, _) = futures::join!(before, execution, after);
         let final_settings: Option<[String; 2]> = match (before, after) {
-            (Ok(()), Ok(after)) => values(after).try_into().ok(),
+            (Ok(()), Ok(after)) => first_column_values(after).try_into().ok(),
             // A write without a request ID targets a table that is not leaderless, so it does not advance the session
             // clock.
             (Ok(()), Err(_)) if result.is_err() || !settings.read_only && settings.request_id.is_none() => None,
@@ -174,7 +174,7 @@ fn literal(text: &str) -> String {
 }
 
 /// Returns the first value of each row.
-fn values(messages: Vec<SimpleQueryMessage>) -> Vec<String> {
+fn first_column_values(messages: Vec<SimpleQueryMessage>) -> Vec<String> {
     let first = |message| match message {
         SimpleQueryMessage::Row(row) => Some(row.try_get(0).ok().flatten().unwrap_or_default().to_owned()),
         _ => None,

@@ -45,7 +45,7 @@ impl Error {
         }
     }
 
-    fn is(&self, kind: ErrorKind) -> bool {
+    fn has_kind(&self, kind: ErrorKind) -> bool {
         self.sqlstate() == Some(kind.sqlstate())
     }
 
@@ -55,7 +55,7 @@ impl Error {
             Error::Timeout(_) => true,
             Error::Postgres(error) => {
                 let is_io = std::error::Error::source(error).is_some_and(|source| source.is::<std::io::Error>());
-                error.is_closed() || is_io || self.is(ErrorKind::AdminShutdown)
+                error.is_closed() || is_io || self.has_kind(ErrorKind::AdminShutdown)
             }
             Error::Unknown(_) | Error::Misuse(_) => false,
         }
@@ -63,28 +63,28 @@ impl Error {
 
     /// Returns true if another attempt may succeed.
     pub(crate) fn is_retryable(&self) -> bool {
-        self.is_connection_lost() || TRANSIENT_ERRORS.iter().any(|kind| self.is(*kind))
+        self.is_connection_lost() || TRANSIENT_ERRORS.iter().any(|kind| self.has_kind(*kind))
     }
 
     /// Returns true if the retry should go to another node. Changing nodes does not help with transaction conflicts.
     pub(crate) fn is_node_failure(&self) -> bool {
-        self.is_retryable() && !self.is(ErrorKind::SerializationFailure) && !self.is(ErrorKind::Deadlock)
+        self.is_retryable() && !self.has_kind(ErrorKind::SerializationFailure) && !self.has_kind(ErrorKind::Deadlock)
     }
 
     /// Returns true if a write that was sent may have been applied despite this error.
     pub(crate) fn is_indeterminate(&self) -> bool {
-        self.is_connection_lost() || self.is(ErrorKind::StatementCompletionUnknown)
+        self.is_connection_lost() || self.has_kind(ErrorKind::StatementCompletionUnknown)
     }
 
     /// Returns true if the node does not support the request.
     pub(crate) fn is_unsupported(&self) -> bool {
-        self.is(ErrorKind::NotSupported)
+        self.has_kind(ErrorKind::NotSupported)
     }
 
     /// Returns true if a replica has already recorded the write's request ID from an earlier attempt.
     pub(crate) fn is_duplicate_request(&self) -> bool {
         let Error::Postgres(error) = self else { return false };
-        self.is(ErrorKind::UniqueViolation)
+        self.has_kind(ErrorKind::UniqueViolation)
             && error.as_db_error().and_then(|error| error.constraint()) == Some(REQUEST_CONSTRAINT)
     }
 }

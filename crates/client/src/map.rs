@@ -74,16 +74,16 @@ impl RoutingMap {
     pub(crate) fn owners(&self, key: &Key) -> Result<Vec<NodeId>, Error> {
         let Some(table) = &self.table else { return Ok(vec![]) };
         let domain = |(name, value): &(String, String)| {
-            let column = table.position_of(name).map(|at| &table.columns[at]);
+            let column = table.position_of(name).map(|position| &table.columns[position]);
             let column =
                 column.ok_or_else(|| Error::Misuse(format!("table \"{}\" has no column \"{name}\"", key.table)))?;
             let value =
-                text::parse(&column.ty.of_parameter(), value).map_err(|error| Error::Misuse(error.to_string()))?;
+                text::parse(&column.ty.parameter_type(), value).map_err(|error| Error::Misuse(error.to_string()))?;
             Ok((column.id, Domain::Values(vec![value])))
         };
         let domains = key.values.iter().map(domain).collect::<Result<Vec<_>, Error>>()?;
-        let nodes_of = |at: usize| -> Vec<NodeId> {
-            table.fragments[at].replicas.iter().filter_map(|site| self.nodes.get(site).copied()).collect()
+        let nodes_of = |position: usize| -> Vec<NodeId> {
+            table.fragments[position].replicas.iter().filter_map(|site| self.nodes.get(site).copied()).collect()
         };
         let common = table.reduce(&domains).into_iter().map(nodes_of).reduce(|mut common, next| {
             common.retain(|node| next.contains(node));

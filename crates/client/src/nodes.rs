@@ -28,7 +28,7 @@ pub(crate) struct Nodes<T> {
     all: Vec<Node>,
     tls: T,
     connect_timeout: Duration,
-    turn: usize,
+    pick_count: usize,
 }
 
 impl<T> Nodes<T>
@@ -42,34 +42,34 @@ where
     /// The first node's error, if no node is reachable.
     pub(crate) async fn connect(configs: Vec<Config>, tls: T, connect_timeout: Duration) -> Result<Self, Error> {
         let node = |config| Node { config, id: None, connection: None, failed_at: None };
-        let mut nodes = Nodes { all: configs.into_iter().map(node).collect(), tls, connect_timeout, turn: 0 };
-        let opened = join_all((0..nodes.all.len()).map(|at| nodes.open(at))).await;
-        let mut first = None;
-        for (at, connection) in opened.into_iter().enumerate() {
+        let mut nodes = Nodes { all: configs.into_iter().map(node).collect(), tls, connect_timeout, pick_count: 0 };
+        let opened = join_all((0..nodes.all.len()).map(|index| nodes.open(index))).await;
+        let mut first_error = None;
+        for (index, connection) in opened.into_iter().enumerate() {
             match connection {
-                Ok(connection) => nodes.put_back(at, connection),
+                Ok(connection) => nodes.put_back(index, connection),
                 Err(error) => {
-                    nodes.mark_failed(at);
-                    first.get_or_insert(error);
+                    nodes.mark_failed(index);
+                    first_error.get_or_insert(error);
                 }
             }
         }
         match nodes.all.iter().any(|node| node.connection.is_some()) {
             true => Ok(nodes),
-            false => Err(first.unwrap_or_else(|| Error::Misuse("at least one node address is required".into()))),
+            false => Err(first_error.unwrap_or_else(|| Error::Misuse("at least one node address is required".into()))),
         }
     }
 
-    async fn open(&self, at: usize) -> Result<Connection, Error> {
-        let opened = timeout(self.connect_timeout, Connection::open(&self.all[at].config, self.tls.clone())).await;
+    async fn open(&self, index: usize) -> Result<Connection, Error> {
+        let opened = timeout(self.connect_timeout, Connection::open(&self.all[index].config, self.tls.clone())).await;
         opened.unwrap_or(Err(Error::Timeout(self.connect_timeout)))
     }
 
     /// Takes the pooled connection to a node, or opens a new one.
-    pub(crate) async fn take(&mut self, at: usize) -> Result<Connection, Error> {
-        match self.all[at].connection.take().filter(|connection| !connection.client().is_closed()) {
+    pub(crate) async fn take(&mut self, index: usize) -> Result<Connection, Error> {
+        match self.all[index].connection.take().filter(|connection| !connection.client().is_closed()) {
             Some(connection) => Ok(connection),
-            None => self.open(at).await,
+            None => self.open(index).await,
         }
     }
 }
@@ -95,18 +95,19 @@ impl<T> Nodes<T> {
             )
         };
         let ranks: Vec<_> = self.all.iter().map(rank).collect();
-        let best: Vec<usize> = (0..ranks.len()).filter(|at| ranks.iter().all(|rank| ranks[*at] <= *rank)).collect();
-        self.turn = self.turn.wrapping_add(1);
+        let best: Vec<usize> =
+            (0..ranks.len()).filter(|index| ranks.iter().all(|rank| ranks[*index] <= *rank)).collect();
+        self.pick_count = self.pick_count.wrapping_add(1);
         // Use Fibonacci hashing. Plain round-robin would fall into step with a client that alternates between two keys.
-        best[((self.turn as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % best.len()]
+        best[((self.pick_count as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % best.len()]
     }
 
-    pub(crate) fn put_back(&mut self, at: usize, connection: Connection) {
-        self.all[at].id = Some(connection.node);
-        self.all[at].connection = Some(connection);
+    pub(crate) fn put_back(&mut self, index: usize, connection: Connection) {
+        self.all[index].id = Some(connection.node);
+        self.all[index].connection = Some(connection);
     }
 
-    pub(crate) fn mark_failed(&mut self, at: usize) {
-        self.all[at].failed_at = Some(Instant::now());
+    pub(crate) fn mark_failed(&mut self, index: usize) {
+        self.all[index].failed_at = Some(Instant::now());
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::Error;
 
-const FIRST_WORDS: [&str; 7] = ["select", "with", "values", "table", "insert", "update", "delete"];
+const ALLOWED_KEYWORDS: [&str; 7] = ["select", "with", "values", "table", "insert", "update", "delete"];
 
 /// Checks the first keyword of `sql`.
 ///
@@ -13,7 +13,7 @@ const FIRST_WORDS: [&str; 7] = ["select", "with", "values", "table", "insert", "
 /// [`Error::Misuse`] unless it is a query, INSERT, UPDATE or DELETE.
 pub(crate) fn check(sql: &str) -> Result<(), Error> {
     let word = first_word(sql);
-    if FIRST_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word)) {
+    if ALLOWED_KEYWORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(word)) {
         return Ok(());
     }
     Err(Error::Misuse(format!(

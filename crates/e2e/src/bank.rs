@@ -18,17 +18,17 @@ pub const ACCOUNTS: i64 = 60;
 /// The initial balance of each account.
 pub const OPENING_BALANCE: i64 = 1000;
 /// The total balance, which never changes.
-pub const TOTAL: i64 = ACCOUNTS * OPENING_BALANCE;
+pub const TOTAL_BALANCE: i64 = ACCOUNTS * OPENING_BALANCE;
 /// Size of each client's range of transfer IDs.
-const STRIDE: i64 = 100_000_000;
+const IDS_PER_CLIENT: i64 = 100_000_000;
 
 /// Returns the statements that create the bank. If `is_distributed` is true, they include Atoll's distribution clauses.
-pub fn setup(spread: bool, clients: i64) -> Vec<String> {
+pub fn setup(is_distributed: bool, clients: i64) -> Vec<String> {
     let clause = |text: &str| {
-        if spread { format!(" {text}") } else { String::new() }
+        if is_distributed { format!(" {text}") } else { String::new() }
     };
     let mut statements = Vec::new();
-    if spread {
+    if is_distributed {
         statements.extend((1..=3).map(|n| format!("CREATE SITE s{n} ENGINE embedded")));
     }
     let hash = "PARTITION BY HASH (id) WITH (fragments = 6, sites = 's1, s2, s3')";
@@ -53,11 +53,11 @@ pub fn setup(spread: bool, clients: i64) -> Vec<String> {
 /// # Errors
 /// Fails with the text and the error of the first statement that fails.
 pub fn create_in_cluster(cluster: &Cluster, clients: i64) -> io::Result<()> {
-    let copies = "replication = 'all', on_replica_down = 'catch_up'";
+    let replication_options = "replication = 'all', on_replica_down = 'catch_up'";
     let mut client = cluster.connect().map_err(io::Error::other)?;
     for sql in setup(true, clients) {
-        let sql = sql.replace("fragments = 6,", &format!("fragments = 6, replicas = 2, {copies},"));
-        let sql = sql.replace("s3', replication = 'all'", &format!("s3', {copies}"));
+        let sql = sql.replace("fragments = 6,", &format!("fragments = 6, replicas = 2, {replication_options},"));
+        let sql = sql.replace("s3', replication = 'all'", &format!("s3', {replication_options}"));
         client.query(&sql).map_err(|e| io::Error::other(format!("{sql}: {e}")))?;
     }
     Ok(())
@@ -88,7 +88,7 @@ pub fn wait_and_audit(cluster: &Cluster, tellers: &[Teller]) -> io::Result<()> {
 pub struct Teller {
     number: i64,
     rng: Rng,
-    next: i64,
+    next_transfer_id: i64,
     /// The statement that starts each transaction.
     begin: &'static str,
     /// Transfers whose COMMIT was acknowledged.
@@ -106,7 +106,7 @@ impl Teller {
         Teller {
             number,
             rng,
-            next: number * STRIDE,
+            next_transfer_id: number * IDS_PER_CLIENT,
             begin: "BEGIN",
             acknowledged: BTreeSet::new(),
             in_doubt: BTreeSet::new(),
@@ -128,7 +128,7 @@ impl Teller {
     ///
     /// # Errors
     /// Fails on any error that matches neither [`is_transient`] nor [`is_interrupted`].
-    pub fn work(&mut self, server: &dyn Server, stop: &AtomicBool) -> Result<(), Error> {
+    pub fn run_transfers(&mut self, server: &dyn Server, stop: &AtomicBool) -> Result<(), Error> {
         let Ok(mut client) = server.connect() else {
             return Ok(());
         };
@@ -155,8 +155,8 @@ impl Teller {
     /// # Errors
     /// Any error from the server. The transaction may still be open.
     pub fn transfer(&mut self, client: &mut Client) -> Result<(), Error> {
-        let id = self.next;
-        self.next += 1;
+        let id = self.next_transfer_id;
+        self.next_transfer_id += 1;
         let (source, target) = (self.rng.between(0, ACCOUNTS - 1), self.rng.between(0, ACCOUNTS - 1));
         let amount = self.rng.between(1, 50);
         let text = |n: i64| n.to_string();
@@ -186,7 +186,7 @@ impl Teller {
                 }
                 Err(Error::Sql { sqlstate, message })
             }
-            Err(broken) => Err(broken),
+            Err(error) => Err(error),
         }
     }
 }
@@ -201,7 +201,7 @@ pub fn is_interrupted(sqlstate: &str) -> bool {
     sqlstate.starts_with("57P") || matches!(sqlstate, "57R01" | "40003" | "08006")
 }
 
-fn numbers(client: &mut Client, sql: &str) -> Result<Vec<Vec<i64>>, Error> {
+fn query_integers(client: &mut Client, sql: &str) -> Result<Vec<Vec<i64>>, Error> {
     let reply = client.query(sql)?;
     let number = |v: Option<String>| v.and_then(|t| t.parse().ok()).unwrap_or(i64::MIN);
     Ok(reply.rows.into_iter().map(|row| row.into_iter().map(number).collect()).collect())
@@ -214,14 +214,18 @@ fn numbers(client: &mut Client, sql: &str) -> Result<Vec<Vec<i64>>, Error> {
 pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Error> {
     let mut violations = Vec::new();
     let balances: BTreeMap<i64, i64> =
-        numbers(client, "SELECT id, balance FROM accounts")?.into_iter().map(|r| (r[0], r[1])).collect();
-    let journal: BTreeMap<i64, Vec<i64>> =
-        numbers(client, "SELECT id, source, target, amount FROM journal")?.into_iter().map(|r| (r[0], r)).collect();
+        query_integers(client, "SELECT id, balance FROM accounts")?.into_iter().map(|r| (r[0], r[1])).collect();
+    let journal: BTreeMap<i64, Vec<i64>> = query_integers(client, "SELECT id, source, target, amount FROM journal")?
+        .into_iter()
+        .map(|r| (r[0], r))
+        .collect();
 
     let sum: i64 = balances.values().sum();
-    if sum != TOTAL || balances.len() as i64 != ACCOUNTS {
-        violations
-            .push(format!("{} accounts hold {sum}, expected {ACCOUNTS} accounts holding {TOTAL}", balances.len()));
+    if sum != TOTAL_BALANCE || balances.len() as i64 != ACCOUNTS {
+        violations.push(format!(
+            "{} accounts hold {sum}, expected {ACCOUNTS} accounts holding {TOTAL_BALANCE}",
+            balances.len()
+        ));
     }
     let mut replayed: BTreeMap<i64, i64> = (0..ACCOUNTS).map(|id| (id, OPENING_BALANCE)).collect();
     for row in journal.values() {
@@ -234,13 +238,13 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
     }
     // Also count the journal rows through the index.
     let by_index: i64 = (0..ACCOUNTS)
-        .map(|id| numbers(client, &format!("SELECT count(*) FROM journal WHERE source = {id}")).map(|r| r[0][0]))
+        .map(|id| query_integers(client, &format!("SELECT count(*) FROM journal WHERE source = {id}")).map(|r| r[0][0]))
         .sum::<Result<i64, _>>()?;
     if by_index != journal.len() as i64 {
         violations.push(format!("the index has {by_index} journal rows, but the table has {}", journal.len()));
     }
 
-    let mut known = BTreeSet::new();
+    let mut possibly_committed = BTreeSet::new();
     for teller in tellers {
         let missing: Vec<_> = teller.acknowledged.iter().filter(|id| !journal.contains_key(id)).collect();
         if !missing.is_empty() {
@@ -248,12 +252,13 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
             violations
                 .push(format!("client {}: {n} acknowledged transfers are lost, starting with {first}", teller.number));
         }
-        known.extend(teller.acknowledged.iter().chain(&teller.in_doubt).copied());
-        let range = teller.number * STRIDE..(teller.number + 1) * STRIDE;
+        possibly_committed.extend(teller.acknowledged.iter().chain(&teller.in_doubt).copied());
+        let range = teller.number * IDS_PER_CLIENT..(teller.number + 1) * IDS_PER_CLIENT;
         let last = journal.range(range).next_back().map_or(-1, |(id, _)| *id);
         // Read `marks` six times, to reach each of its three replicas twice.
         for _ in 0..6 {
-            let mark = numbers(client, &format!("SELECT last FROM marks WHERE client = {}", teller.number))?[0][0];
+            let mark =
+                query_integers(client, &format!("SELECT last FROM marks WHERE client = {}", teller.number))?[0][0];
             if mark != last {
                 violations.push(format!(
                     "client {}: table \"marks\" records transfer {mark}, but the last one in the journal is {last}",
@@ -263,7 +268,7 @@ pub fn audit(client: &mut Client, tellers: &[Teller]) -> Result<Vec<String>, Err
             }
         }
     }
-    let unexpected: Vec<_> = journal.keys().filter(|id| !known.contains(id)).collect();
+    let unexpected: Vec<_> = journal.keys().filter(|id| !possibly_committed.contains(id)).collect();
     if let Some(first) = unexpected.first() {
         violations
             .push(format!("found {} transfers that were never committed, starting with {first}", unexpected.len()));

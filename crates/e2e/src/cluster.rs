@@ -22,7 +22,7 @@ pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 pub type Settings = Vec<(&'static str, String)>;
 
 /// The environment variable that starts a node as a spare. A spare has no join address and waits for `ADD NODE`.
-const SPARE: &str = "ATOLL_SPARE";
+const SPARE_VARIABLE: &str = "ATOLL_SPARE";
 
 /// One process of a cluster.
 #[derive(Debug)]
@@ -37,21 +37,21 @@ pub struct Node {
     /// The environment variables specific to this node.
     settings: Settings,
     /// True if the node runs an earlier Atoll version, if one is available, until it is [upgraded](Cluster::upgrade).
-    is_earlier: bool,
+    runs_earlier_version: bool,
     /// Offset in the log at which the output of the most recent process starts.
     log_offset: u64,
     /// The node's network namespace, if any. Clients connect from inside it, so partitions do not affect them.
-    place: Option<NetNamespace>,
+    namespace: Option<NetNamespace>,
 }
 
 impl Node {
-    fn log(&self) -> PathBuf {
+    fn log_path(&self) -> PathBuf {
         self.directory.join("log")
     }
 
     /// Returns the log output of the most recent process.
     pub fn log_output(&self) -> String {
-        let log = std::fs::read(self.log()).unwrap_or_default();
+        let log = std::fs::read(self.log_path()).unwrap_or_default();
         String::from_utf8_lossy(log.get(self.log_offset as usize..).unwrap_or_default()).into_owned()
     }
 
@@ -64,9 +64,9 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the namespace cannot be entered.
-    pub fn within<T: Send>(&self, function: impl FnOnce() -> T + Send) -> io::Result<T> {
-        match &self.place {
-            Some(place) => place.within(function),
+    pub fn run_in_namespace<T: Send>(&self, function: impl FnOnce() -> T + Send) -> io::Result<T> {
+        match &self.namespace {
+            Some(namespace) => namespace.run_inside(function),
             None => Ok(function()),
         }
     }
@@ -118,7 +118,7 @@ impl Server for Node {
     }
 
     fn connect(&self) -> Result<Client, Error> {
-        self.within(|| Client::connect(self.sql, self.user(), self.database()))?
+        self.run_in_namespace(|| Client::connect(self.sql, self.user(), self.database()))?
     }
 }
 
@@ -206,7 +206,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the node cannot be started or added.
     pub fn add(&mut self) -> io::Result<()> {
-        self.start_node(&|_| vec![(SPARE, "true".to_owned())])?;
+        self.start_node(&|_| vec![(SPARE_VARIABLE, "true".to_owned())])?;
         let id = self.size();
         self.wait_for_log_line(id, &["waiting for a cluster"])?;
         let added = self
@@ -228,17 +228,27 @@ impl Cluster {
         std::fs::create_dir(&directory)?;
         let ports = [loopback(free_port()?), loopback(free_port()?), loopback(free_port()?)];
         let [sql, http, mut peers] = ports;
-        let place = self.network.as_ref().map(|network| network.add_host(id)).transpose()?;
-        let mut own = vec![];
-        if place.is_some() {
+        let namespace = self.network.as_ref().map(|network| network.add_host(id)).transpose()?;
+        let mut node_settings = vec![];
+        if namespace.is_some() {
             peers.set_ip(Network::address(id).into());
-            own = certify(&self._directory.path().join("certificates"), id, peers.ip(), &vec![])?;
+            node_settings = create_certificate(&self._directory.path().join("certificates"), id, peers.ip(), &vec![])?;
         }
-        let is_earlier = self.starts_earlier_version;
-        let mut node =
-            Node { id, process: None, directory, sql, http, peers, settings: vec![], is_earlier, log_offset: 0, place };
-        own.extend(settings(&node));
-        node.settings = own;
+        let runs_earlier_version = self.starts_earlier_version;
+        let mut node = Node {
+            id,
+            process: None,
+            directory,
+            sql,
+            http,
+            peers,
+            settings: vec![],
+            runs_earlier_version,
+            log_offset: 0,
+            namespace,
+        };
+        node_settings.extend(settings(&node));
+        node.settings = node_settings;
         self.nodes.push(node);
         Ok(())
     }
@@ -266,21 +276,21 @@ impl Cluster {
     /// # Errors
     /// Fails if the process cannot be spawned.
     pub fn launch(&mut self, id: usize) -> io::Result<()> {
-        let first = self.nodes[0].peers;
+        let join_address = self.nodes[0].peers;
         let node = &mut self.nodes[id - 1];
-        let output = File::options().create(true).append(true).open(node.log())?;
+        let output = File::options().create(true).append(true).open(node.log_path())?;
         node.log_offset = output.metadata()?.len();
-        let earlier = std::env::var_os("ATOLL_TEST_EARLIER").filter(|_| node.is_earlier);
-        let mut command = earlier.map_or_else(atoll_command, |program| command_of(program.into()))?;
+        let earlier_binary = std::env::var_os("ATOLL_TEST_EARLIER").filter(|_| node.runs_earlier_version);
+        let mut command = earlier_binary.map_or_else(atoll_command, |program| command_of(program.into()))?;
         command.args(["serve", "--node-id", &id.to_string(), "--cluster-addr", &node.peers.to_string()]);
         command.args(["--sql-addr", &node.sql.to_string(), "--http-addr", &node.http.to_string()]);
         command.env("ATOLL_DATA", node.data());
-        if id != 1 && node.settings.iter().all(|(name, _)| *name != SPARE) {
-            command.env("ATOLL_JOIN", first.to_string());
+        if id != 1 && node.settings.iter().all(|(name, _)| *name != SPARE_VARIABLE) {
+            command.env("ATOLL_JOIN", join_address.to_string());
         }
         command.envs(node.settings.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        let child = node.within(|| command.spawn())??;
+        let child = node.run_in_namespace(|| command.spawn())??;
         node.process = Some(Process::of(child));
         Ok(())
     }
@@ -332,7 +342,7 @@ impl Cluster {
     /// # Errors
     /// See [`Cluster::restart`].
     pub fn upgrade(&mut self, id: usize) -> io::Result<()> {
-        self.nodes[id - 1].is_earlier = false;
+        self.nodes[id - 1].runs_earlier_version = false;
         self.restart(id)
     }
 
@@ -340,9 +350,9 @@ impl Cluster {
     fn wait_for_connections(&mut self, id: usize) -> io::Result<()> {
         let node = &mut self.nodes[id - 1];
         let Some(mut process) = node.process.take() else { return Ok(()) };
-        let answered = wait_until_ready(&mut process, &node.log(), || node.connect());
+        let result = wait_until_ready(&mut process, &node.log_path(), || node.connect());
         node.process = Some(process);
-        answered
+        result
     }
 
     /// Replaces a node's settings, effective from its next start.
@@ -356,14 +366,14 @@ impl Cluster {
     /// Fails with the node's log if it does not exit within [`CLUSTER_TIMEOUT`].
     pub fn wait_for_exit(&mut self, id: usize) -> io::Result<bool> {
         let node = &mut self.nodes[id - 1];
-        let began = Instant::now();
+        let started = Instant::now();
         while let Some(process) = &mut node.process {
             if let Some(status) = process.exit_status()? {
                 node.process = None;
-                println!("node {id} exited after {:?}: {status}", began.elapsed());
+                println!("node {id} exited after {:?}: {status}", started.elapsed());
                 return Ok(status.success());
             }
-            if began.elapsed() > CLUSTER_TIMEOUT {
+            if started.elapsed() > CLUSTER_TIMEOUT {
                 return Err(io::Error::other(format!("node {id} did not exit\n{}", node.log_output())));
             }
             std::thread::sleep(Duration::from_millis(20));
@@ -376,15 +386,15 @@ impl Cluster {
     /// # Errors
     /// Fails with the node's log if no such line appears within [`CLUSTER_TIMEOUT`].
     pub fn wait_for_log_line(&self, id: usize, words: &[&str]) -> io::Result<String> {
-        let (node, began) = (self.node(id), Instant::now());
+        let (node, started) = (self.node(id), Instant::now());
         loop {
-            let said = node.log_output();
-            if let Some(line) = said.lines().find(|line| words.iter().all(|word| line.contains(word))) {
-                println!("node {id} logged after {:?}: {line}", began.elapsed());
+            let output = node.log_output();
+            if let Some(line) = output.lines().find(|line| words.iter().all(|word| line.contains(word))) {
+                println!("node {id} logged after {:?}: {line}", started.elapsed());
                 return Ok(line.to_owned());
             }
-            if began.elapsed() > CLUSTER_TIMEOUT {
-                return Err(io::Error::other(format!("node {id} did not log {words:?}; its log is\n{said}")));
+            if started.elapsed() > CLUSTER_TIMEOUT {
+                return Err(io::Error::other(format!("node {id} did not log {words:?}; its log is\n{output}")));
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -396,13 +406,15 @@ impl Cluster {
     /// Fails if the process does not exit, or exits with an error.
     pub fn stop(&mut self, id: usize) -> io::Result<()> {
         self.signal(id, "-TERM")?;
-        let began = Instant::now();
+        let started = Instant::now();
         let node = &mut self.nodes[id - 1];
         while let Some(process) = &mut node.process {
             match process.exit_status()? {
                 Some(status) if status.success() => node.process = None,
-                Some(status) => return Err(io::Error::other(format!("{status}\n{}", tail(&node.log())))),
-                None if began.elapsed() > CLUSTER_TIMEOUT => return Err(io::Error::other("the process did not exit")),
+                Some(status) => return Err(io::Error::other(format!("{status}\n{}", tail(&node.log_path())))),
+                None if started.elapsed() > CLUSTER_TIMEOUT => {
+                    return Err(io::Error::other("the process did not exit"));
+                }
                 None => std::thread::sleep(Duration::from_millis(10)),
             }
         }
@@ -425,9 +437,9 @@ impl Cluster {
     }
 
     fn wait_for_sites(&mut self) -> io::Result<()> {
-        let wanted = self.nodes.len();
+        let node_count = self.nodes.len();
         self.eventually("each node has an embedded site", |client| {
-            Ok(client.query("SELECT DISTINCT node FROM atoll.sites WHERE node IS NOT NULL")?.rows.len() == wanted)
+            Ok(client.query("SELECT DISTINCT node FROM atoll.sites WHERE node IS NOT NULL")?.rows.len() == node_count)
         })
     }
 
@@ -437,24 +449,24 @@ impl Cluster {
     /// Fails with the last error and the tail of every log if it does not hold within [`CLUSTER_TIMEOUT`].
     pub fn eventually(
         &self,
-        what: &str,
+        description: &str,
         mut condition: impl FnMut(&mut Client) -> Result<bool, Error>,
     ) -> io::Result<()> {
-        let began = Instant::now();
-        let mut problem = String::from("the condition was false");
-        while began.elapsed() < CLUSTER_TIMEOUT {
+        let started = Instant::now();
+        let mut last_error = String::from("the condition was false");
+        while started.elapsed() < CLUSTER_TIMEOUT {
             match self.connect().and_then(|mut client| condition(&mut client)) {
                 Ok(true) => {
-                    println!("{what}: after {:?}", began.elapsed());
+                    println!("{description}: after {:?}", started.elapsed());
                     return Ok(());
                 }
                 Ok(false) => {}
-                Err(error) => problem = error.to_string(),
+                Err(error) => last_error = error.to_string(),
             }
             std::thread::sleep(Duration::from_millis(20));
         }
         Err(io::Error::other(format!(
-            "timed out after {CLUSTER_TIMEOUT:?} waiting until {what} ({problem})\n{}",
+            "timed out after {CLUSTER_TIMEOUT:?} waiting until {description} ({last_error})\n{}",
             self.logs()
         )))
     }
@@ -464,18 +476,18 @@ impl Cluster {
     /// # Errors
     /// Fails if there is no coordinator within the timeout.
     pub fn coordinator(&self) -> io::Result<usize> {
-        let mut found = 0;
+        let mut coordinator_id = 0;
         self.eventually("a coordinator is elected", |client| {
             let reply = client.query("SELECT node FROM atoll.nodes WHERE is_coordinator")?;
-            found = reply.scalar().and_then(|id| id.parse().ok()).unwrap_or(0);
-            Ok(found > 0)
+            coordinator_id = reply.scalar().and_then(|id| id.parse().ok()).unwrap_or(0);
+            Ok(coordinator_id > 0)
         })?;
-        Ok(found)
+        Ok(coordinator_id)
     }
 
     /// Returns the last lines of every node's log.
     pub fn logs(&self) -> String {
-        self.nodes.iter().map(|node| format!("--- node {}\n{}\n", node.id, tail(&node.log()))).collect()
+        self.nodes.iter().map(|node| format!("--- node {}\n{}\n", node.id, tail(&node.log_path()))).collect()
     }
 }
 
@@ -488,13 +500,13 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if faketime is not installed.
-pub fn clock_offset(off: &str) -> io::Result<Settings> {
+pub fn clock_offset(offset: &str) -> io::Result<Settings> {
     if Command::new("faketime").arg("--version").output().is_err() {
         return Err(io::Error::other("faketime is not installed; scripts/test installs it"));
     }
     Ok(vec![
         ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketime.so.1".to_owned()),
-        ("FAKETIME", off.to_owned()),
+        ("FAKETIME", offset.to_owned()),
         // Leave the monotonic clock unchanged.
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
     ])
@@ -505,10 +517,15 @@ pub fn clock_offset(off: &str) -> io::Result<Settings> {
 ///
 /// # Errors
 /// Fails with the output of `atoll cert`.
-pub fn certify(directory: &Path, id: usize, host: IpAddr, own: &Settings) -> io::Result<Settings> {
+pub fn create_certificate(
+    directory: &Path,
+    id: usize,
+    host: IpAddr,
+    clock_settings: &Settings,
+) -> io::Result<Settings> {
     let mut command = atoll_command()?;
     command.args(["cert", &id.to_string(), &host.to_string(), "--days", "1", "--dir"]).arg(directory);
-    let output = command.envs(own.iter().map(|(name, value)| (name, value))).output()?;
+    let output = command.envs(clock_settings.iter().map(|(name, value)| (name, value))).output()?;
     if !output.status.success() {
         return Err(io::Error::other(format!("atoll cert: {}", String::from_utf8_lossy(&output.stderr))));
     }
@@ -551,15 +568,15 @@ impl Server for Cluster {
     }
 
     fn connect(&self) -> Result<Client, Error> {
-        let mut last = None;
+        let mut last_error = None;
         let first = self.next_node.fetch_add(1, Ordering::Relaxed) % self.nodes.len().max(1);
         let (before, after) = self.nodes.split_at(first);
         for node in after.iter().chain(before).filter(|node| node.is_running()) {
             match node.connect() {
                 Ok(client) => return Ok(client),
-                Err(error) => last = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(last.unwrap_or_else(|| Error::Io(io::Error::other("no node is running"))))
+        Err(last_error.unwrap_or_else(|| Error::Io(io::Error::other("no node is running"))))
     }
 }

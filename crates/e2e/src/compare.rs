@@ -7,7 +7,7 @@ use crate::wire::Row;
 
 /// A column type, as sqllogictest writes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ColumnKind {
     /// Integers.
     Integer,
     /// Floating point and numeric.
@@ -16,31 +16,31 @@ pub enum Kind {
     Text,
 }
 
-impl Kind {
+impl ColumnKind {
     /// Returns the kind for a type OID.
     pub fn of(type_oid: u32) -> Self {
         match type_oid {
-            20 | 21 | 23 => Kind::Integer,
-            700 | 701 | 1700 => Kind::Real,
-            _ => Kind::Text,
+            20 | 21 | 23 => ColumnKind::Integer,
+            700 | 701 | 1700 => ColumnKind::Real,
+            _ => ColumnKind::Text,
         }
     }
 
     /// Returns the sqllogictest letter.
     pub fn letter(self) -> char {
         match self {
-            Kind::Integer => 'I',
-            Kind::Real => 'R',
-            Kind::Text => 'T',
+            ColumnKind::Integer => 'I',
+            ColumnKind::Real => 'R',
+            ColumnKind::Text => 'T',
         }
     }
 
     /// Parses a sqllogictest letter.
     pub fn from_letter(letter: char) -> Option<Self> {
         Some(match letter {
-            'I' => Kind::Integer,
-            'R' => Kind::Real,
-            'T' => Kind::Text,
+            'I' => ColumnKind::Integer,
+            'R' => ColumnKind::Real,
+            'T' => ColumnKind::Text,
             _ => return None,
         })
     }
@@ -65,11 +65,11 @@ pub fn format_row(row: &Row) -> String {
 }
 
 /// Returns true if two formatted values of a column of this kind are equal.
-pub fn same_value(kind: Kind, a: &str, b: &str) -> bool {
+pub fn same_value(kind: ColumnKind, a: &str, b: &str) -> bool {
     if a == b {
         return true;
     }
-    if kind != Kind::Real {
+    if kind != ColumnKind::Real {
         return false;
     }
     match (a.parse::<f64>(), b.parse::<f64>()) {
@@ -79,7 +79,7 @@ pub fn same_value(kind: Kind, a: &str, b: &str) -> bool {
 }
 
 /// Returns true if two results, given as formatted rows, are equal. `kinds` are the column kinds.
-pub fn same_rows(kinds: &[Kind], a: &[String], b: &[String], ordered: bool) -> bool {
+pub fn same_rows(kinds: &[ColumnKind], a: &[String], b: &[String], ordered: bool) -> bool {
     if a.len() != b.len() {
         return false;
     }
@@ -89,7 +89,7 @@ pub fn same_rows(kinds: &[Kind], a: &[String], b: &[String], ordered: bool) -> b
         let key = |row: &String| {
             let values: Vec<&str> = row.split(" | ").collect();
             let (real, exact): (Vec<_>, Vec<_>) =
-                values.iter().enumerate().partition(|(i, _)| kinds.get(*i) == Some(&Kind::Real));
+                values.iter().enumerate().partition(|(i, _)| kinds.get(*i) == Some(&ColumnKind::Real));
             let text = |vs: Vec<(usize, &&str)>| vs.into_iter().map(|(_, v)| (*v).to_string()).collect::<Vec<_>>();
             let real = text(real).iter().map(|v| v.parse::<f64>().map_or(v.clone(), |x| format!("{x:.6e}"))).collect();
             // The full text breaks ties between large integers that are close to each other.
@@ -103,7 +103,7 @@ pub fn same_rows(kinds: &[Kind], a: &[String], b: &[String], ordered: bool) -> b
         xs.len() == ys.len()
             && xs.iter().zip(&ys).enumerate().all(|(i, (x, y))| {
                 // A text value that contains the separator shifts the positions, so compare exactly in that case.
-                let kind = if xs.len() == kinds.len() { kinds[i] } else { Kind::Text };
+                let kind = if xs.len() == kinds.len() { kinds[i] } else { ColumnKind::Text };
                 same_value(kind, x, y)
             })
     })
@@ -116,22 +116,22 @@ mod tests {
     #[test]
     fn numbers_are_compared_as_numbers_and_text_is_not() {
         let row = |s: &str| vec![s.to_string()];
-        assert!(same_rows(&[Kind::Real], &row("2.5000"), &row("2.5"), false));
-        assert!(!same_rows(&[Kind::Text], &row("2.5000"), &row("2.5"), false));
-        assert!(!same_rows(&[Kind::Real], &row("2.5"), &row("2.6"), false));
-        assert!(!same_rows(&[Kind::Real], &row("NULL"), &row("0"), false));
+        assert!(same_rows(&[ColumnKind::Real], &row("2.5000"), &row("2.5"), false));
+        assert!(!same_rows(&[ColumnKind::Text], &row("2.5000"), &row("2.5"), false));
+        assert!(!same_rows(&[ColumnKind::Real], &row("2.5"), &row("2.6"), false));
+        assert!(!same_rows(&[ColumnKind::Real], &row("NULL"), &row("0"), false));
     }
 
     #[test]
     fn row_order_matters_only_when_requested() {
         let (a, b) = (vec!["1".to_string(), "2".to_string()], vec!["2".to_string(), "1".to_string()]);
-        assert!(same_rows(&[Kind::Integer], &a, &b, false));
-        assert!(!same_rows(&[Kind::Integer], &a, &b, true));
-        assert!(!same_rows(&[Kind::Integer], &a, &a[..1], false));
+        assert!(same_rows(&[ColumnKind::Integer], &a, &b, false));
+        assert!(!same_rows(&[ColumnKind::Integer], &a, &b, true));
+        assert!(!same_rows(&[ColumnKind::Integer], &a, &a[..1], false));
         let (a, b) = (
             vec!["5000000018".to_string(), "5000000027".to_string()],
             vec!["5000000027".to_string(), "5000000018".to_string()],
         );
-        assert!(same_rows(&[Kind::Real], &a, &b, false), "numbers that differ only in their last digits");
+        assert!(same_rows(&[ColumnKind::Real], &a, &b, false), "numbers that differ only in their last digits");
     }
 }

@@ -45,31 +45,35 @@ impl SmallDisk {
     ///
     /// # Errors
     /// Any I/O error other than the expected full disk.
-    pub fn fill(&self, left: u64) -> io::Result<()> {
+    pub fn fill(&self, free_megabytes: u64) -> io::Result<()> {
         // Compute the size first, so that free space never drops below `free_megabytes`, even briefly.
-        let bytes = if left == 0 { u64::MAX } else { self.available()?.saturating_sub(left) << 20 };
-        match io::copy(&mut io::repeat(1).take(bytes), &mut File::create(self.filler())?) {
-            Err(error) if left == 0 && error.kind() == io::ErrorKind::StorageFull => Ok(()),
-            written => written.map(drop),
+        let bytes = if free_megabytes == 0 {
+            u64::MAX
+        } else {
+            self.available_megabytes()?.saturating_sub(free_megabytes) << 20
+        };
+        match io::copy(&mut io::repeat(1).take(bytes), &mut File::create(self.filler_path())?) {
+            Err(error) if free_megabytes == 0 && error.kind() == io::ErrorKind::StorageFull => Ok(()),
+            result => result.map(drop),
         }
     }
 
     /// Returns the free space in whole megabytes.
-    fn available(&self) -> io::Result<u64> {
+    fn available_megabytes(&self) -> io::Result<u64> {
         let output = Command::new("df").args(["--block-size=1M", "--output=avail"]).arg(self.path()).output()?;
-        let shown = String::from_utf8_lossy(&output.stdout);
-        shown.split_whitespace().last().and_then(|number| number.parse().ok()).ok_or_else(|| io::Error::other(shown))
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        stdout.split_whitespace().last().and_then(|number| number.parse().ok()).ok_or_else(|| io::Error::other(stdout))
     }
 
     /// Removes the filler file.
     ///
     /// # Errors
     /// If there is no filler file.
-    pub fn free(&self) -> io::Result<()> {
-        std::fs::remove_file(self.filler())
+    pub fn remove_filler(&self) -> io::Result<()> {
+        std::fs::remove_file(self.filler_path())
     }
 
-    fn filler(&self) -> PathBuf {
+    fn filler_path(&self) -> PathBuf {
         self.path().join("filler")
     }
 }

@@ -28,8 +28,8 @@ struct ForwarderState {
     response_loss: Option<(&'static str, usize, Rng)>,
     dropped_responses: usize,
     connections: usize,
-    is_silent: bool,
-    open: Vec<TcpStream>,
+    is_partitioned: bool,
+    open_streams: Vec<TcpStream>,
 }
 
 impl Forwarder {
@@ -39,7 +39,7 @@ impl Forwarder {
     /// If no port is free.
     pub fn to(target: SocketAddr) -> io::Result<Forwarder> {
         let listener = TcpListener::bind(loopback(0))?;
-        let (target, open) = (Some(target), vec![]);
+        let (target, open_streams) = (Some(target), vec![]);
         let state = ForwarderState {
             target,
             break_trigger: None,
@@ -47,8 +47,8 @@ impl Forwarder {
             response_loss: None,
             dropped_responses: 0,
             connections: 0,
-            is_silent: false,
-            open,
+            is_partitioned: false,
+            open_streams,
         };
         let forwarder = Forwarder { address: listener.local_addr()?, state: Arc::new(Mutex::new(state)) };
         let this = forwarder.clone();
@@ -84,8 +84,8 @@ impl Forwarder {
 
     /// Simulates a network partition by holding back all data and connection closures. Passing false ends the partition
     /// and delivers what was held back.
-    pub fn silence(&self, is_silent: bool) {
-        self.state().is_silent = is_silent;
+    pub fn set_partitioned(&self, is_partitioned: bool) {
+        self.state().is_partitioned = is_partitioned;
     }
 
     /// Closes the next connection that sends `pattern`, without a response. `is_delivered` controls whether the server
@@ -112,9 +112,9 @@ impl Forwarder {
     /// Closes a random open connection.
     pub fn close_random_connection(&self, rng: &mut Rng) {
         let state = self.state();
-        if !state.open.is_empty() {
+        if !state.open_streams.is_empty() {
             // The connection may already be closed.
-            let _ = rng.pick(&state.open).shutdown(Shutdown::Both);
+            let _ = rng.pick(&state.open_streams).shutdown(Shutdown::Both);
         }
     }
 
@@ -138,22 +138,22 @@ impl Forwarder {
         let Some(target) = state.target else { return Ok(()) };
         let server = TcpStream::connect(target)?;
         state.connections += 1;
-        state.open.retain(|stream| stream.peer_addr().is_ok());
+        state.open_streams.retain(|stream| stream.peer_addr().is_ok());
         for (from, to, is_request) in [(&client, &server, true), (&server, &client, false)] {
             from.set_nodelay(true)?;
-            state.open.push(from.try_clone()?);
+            state.open_streams.push(from.try_clone()?);
             let (this, from, to) = (self.clone(), from.try_clone()?, to.try_clone()?);
             std::thread::spawn(move || {
                 let _ = this.forward(&from, &to, is_request);
-                this.wait_while_silent();
+                this.wait_while_partitioned();
                 let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
             });
         }
         Ok(())
     }
 
-    fn wait_while_silent(&self) {
-        while self.state().is_silent {
+    fn wait_while_partitioned(&self) {
+        while self.state().is_partitioned {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -167,15 +167,15 @@ impl Forwarder {
                 0 => return Ok(()),
                 length => &chunk[..length],
             };
-            self.wait_while_silent();
-            let has = |pattern: &str| data.windows(pattern.len()).any(|part| part == pattern.as_bytes());
-            let request_contains = |pattern: &str| is_request && has(pattern);
+            self.wait_while_partitioned();
+            let data_contains = |pattern: &str| data.windows(pattern.len()).any(|part| part == pattern.as_bytes());
+            let request_contains = |pattern: &str| is_request && data_contains(pattern);
             let mut state = self.state();
             if !is_request
                 && state
                     .response_loss
                     .as_mut()
-                    .is_some_and(|(pattern, percent, rng)| has(pattern) && rng.chance(*percent))
+                    .is_some_and(|(pattern, percent, rng)| data_contains(pattern) && rng.chance(*percent))
             {
                 state.dropped_responses += 1;
                 return Ok(());
@@ -184,9 +184,9 @@ impl Forwarder {
                 state.set_target(None);
                 return Ok(());
             }
-            let fatal = state.close_trigger.take_if(|(pattern, _)| request_contains(pattern));
+            let close_trigger = state.close_trigger.take_if(|(pattern, _)| request_contains(pattern));
             drop(state);
-            match fatal {
+            match close_trigger {
                 None => to.write_all(data)?,
                 Some((_, true)) => return to.write_all(data),
                 Some((_, false)) => return Ok(()),
@@ -198,7 +198,7 @@ impl Forwarder {
 impl ForwarderState {
     fn set_target(&mut self, target: Option<SocketAddr>) {
         (self.target, self.break_trigger) = (target, None);
-        for stream in self.open.drain(..) {
+        for stream in self.open_streams.drain(..) {
             // The connection may already be closed.
             let _ = stream.shutdown(Shutdown::Both);
         }

@@ -29,7 +29,7 @@ impl HttpResponse {
     /// Returns the value of a header.
     pub fn header(&self, name: &str) -> Option<&str> {
         let lines = self.headers.iter().filter_map(|line| line.split_once(": "));
-        lines.filter(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value).next()
+        lines.filter(|(header_name, _)| header_name.eq_ignore_ascii_case(name)).map(|(_, value)| value).next()
     }
 
     /// Returns the value of a string field in a flat JSON object.
@@ -63,8 +63,8 @@ async fn exchange(address: SocketAddr, head: &[&str], body: &[u8]) -> io::Result
         request = request.header(name, value.trim_start());
     }
     // A test can send a `Content-Length` header and never send the body.
-    let is_announced = request.headers_ref().is_some_and(|headers| headers.contains_key(CONTENT_LENGTH));
-    let body = if is_announced && body.is_empty() {
+    let has_content_length = request.headers_ref().is_some_and(|headers| headers.contains_key(CONTENT_LENGTH));
+    let body = if has_content_length && body.is_empty() {
         Body::stream(futures::stream::pending())
     } else {
         Body::full(body.to_vec())

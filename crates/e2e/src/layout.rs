@@ -77,7 +77,7 @@ impl Layout {
     }
 
     /// Returns true if the layout uses external databases as sites.
-    pub fn has_servers(self) -> bool {
+    pub fn has_external_databases(self) -> bool {
         matches!(self, Layout::PostgreSqlSites | Layout::MariaDbSites | Layout::Engines)
     }
 
@@ -85,7 +85,7 @@ impl Layout {
     /// selects layouts with external databases, `mysql` those that include MariaDB, and `atoll` all except PostgreSQL.
     pub fn matches_name(self, name: &str) -> bool {
         name == self.name()
-            || (name == "servers" && self.has_servers())
+            || (name == "servers" && self.has_external_databases())
             // These layouts group rows in the same way as `Hash` and differ only in placement.
             || (name == "hash" && matches!(self, Layout::Nodes | Layout::OtherNode))
             || (name == "mysql" && matches!(self, Layout::MariaDbSites | Layout::Engines))
@@ -113,16 +113,16 @@ impl Layout {
 
     /// Rewrites one statement of a script into the statements to run for this layout.
     pub fn rewrite(self, sql: &str) -> Vec<String> {
-        let plain = || vec![sql.to_string()];
+        let unchanged = || vec![sql.to_string()];
         if matches!(self, Layout::PostgreSql | Layout::OneSite) {
-            return plain();
+            return unchanged();
         }
         let directive = Directive::find(sql);
         let Some(table) = CreateTable::parse(sql) else {
-            return plain();
+            return unchanged();
         };
         if directive == Some(Directive::Plain) {
-            return plain();
+            return unchanged();
         }
         let appended = |clause: &str| vec![format!("{} {clause}", sql.trim_end().trim_end_matches(';'))];
         let placement = match self {
@@ -143,7 +143,7 @@ impl Layout {
             (Layout::List, directive) => {
                 let split = match directive {
                     Some(Directive::List { column, values }) => Some((column, values)),
-                    _ => table.list(),
+                    _ => table.list_partitioning(),
                 };
                 let Some((column, values)) = split else {
                     return hash();
@@ -161,7 +161,7 @@ impl Layout {
                 statements
             }
             (Layout::Range, _) => {
-                let Some((column, low, high)) = table.range() else {
+                let Some((column, low, high)) = table.range_partitioning() else {
                     return hash();
                 };
                 let name = &table.name;
@@ -222,8 +222,10 @@ impl CreateTable {
         let (head, body) = text.strip_suffix(')')?.split_once('(')?;
         let words: Vec<&str> = head.split_whitespace().collect();
         let name = match words.as_slice() {
-            [create, table, name] if is(create, "CREATE") && is(table, "TABLE") => *name,
-            [create, table, _if, _not, _exists, name] if is(create, "CREATE") && is(table, "TABLE") => *name,
+            [create, table, name] if is_keyword(create, "CREATE") && is_keyword(table, "TABLE") => *name,
+            [create, table, _if, _not, _exists, name] if is_keyword(create, "CREATE") && is_keyword(table, "TABLE") => {
+                *name
+            }
             _ => return None,
         };
         let (mut columns, mut key) = (Vec::new(), Vec::new());
@@ -231,14 +233,14 @@ impl CreateTable {
             let upper = item.to_ascii_uppercase();
             let mut words = item.split_whitespace();
             let (first, second) = (words.next()?, words.next().unwrap_or_default());
-            if let Some(at) = upper.find("PRIMARY KEY")
-                && (is(first, "PRIMARY") || is(first, "CONSTRAINT"))
+            if let Some(offset) = upper.find("PRIMARY KEY")
+                && (is_keyword(first, "PRIMARY") || is_keyword(first, "CONSTRAINT"))
             {
-                let columns = item[at..].split_once('(')?.1.split_once(')')?.0;
+                let columns = item[offset..].split_once('(')?.1.split_once(')')?.0;
                 key = columns.split(',').map(|c| c.trim().to_string()).collect();
             } else if ["PRIMARY", "CONSTRAINT", "UNIQUE", "CHECK", "FOREIGN", "LIKE", "EXCLUDE"]
                 .iter()
-                .any(|w| is(first, w))
+                .any(|w| is_keyword(first, w))
             {
             } else {
                 if upper.contains("PRIMARY KEY") {
@@ -251,15 +253,15 @@ impl CreateTable {
     }
 
     /// Returns the fragmentation column: the first key column, or else the first column.
-    fn split_column(&self) -> Option<&(String, String)> {
+    fn fragmentation_column(&self) -> Option<&(String, String)> {
         match self.key.first() {
             Some(name) => self.columns.iter().find(|(n, _)| n == name),
             None => self.columns.first(),
         }
     }
 
-    fn list(&self) -> Option<(String, Vec<String>)> {
-        let (name, ty) = self.split_column()?;
+    fn list_partitioning(&self) -> Option<(String, Vec<String>)> {
+        let (name, ty) = self.fragmentation_column()?;
         let values: &[&str] = match ty.as_str() {
             "int" | "integer" | "bigint" | "smallint" | "serial" | "bigserial" => &["1, 4, 7, 10", "2, 5, 8, 11"],
             "text" | "varchar" => &["'a', 'b', 'x'", "'c', 'y'"],
@@ -269,8 +271,8 @@ impl CreateTable {
         Some((name.clone(), values.iter().map(|v| (*v).to_string()).collect()))
     }
 
-    fn range(&self) -> Option<(String, &'static str, &'static str)> {
-        let (name, ty) = self.split_column()?;
+    fn range_partitioning(&self) -> Option<(String, &'static str, &'static str)> {
+        let (name, ty) = self.fragmentation_column()?;
         let (low, high) = match ty.as_str() {
             "int" | "integer" | "bigint" | "smallint" | "serial" | "bigserial" => ("3", "6"),
             "text" | "varchar" => ("'b'", "'k'"),
@@ -281,7 +283,7 @@ impl CreateTable {
     }
 }
 
-fn is(word: &str, keyword: &str) -> bool {
+fn is_keyword(word: &str, keyword: &str) -> bool {
     word.eq_ignore_ascii_case(keyword)
 }
 

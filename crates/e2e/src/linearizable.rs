@@ -30,9 +30,9 @@ pub enum Op {
 
 impl Op {
     /// Returns the register's value after the operation, or `None` if the operation is impossible at `value`.
-    fn after(self, value: i64) -> Option<i64> {
+    fn apply_to(self, value: i64) -> Option<i64> {
         match self {
-            Op::Read(found) => (found == value).then_some(value),
+            Op::Read(read_value) => (read_value == value).then_some(value),
             Op::Write(to) => Some(to),
             Op::Swap { from, to } => (from == value).then_some(to),
             Op::Mismatch(expected) => (expected != value).then_some(value),
@@ -46,17 +46,17 @@ pub struct Call {
     /// The operation that was performed or attempted.
     pub op: Op,
     /// The invocation time.
-    pub began: Duration,
+    pub invoked_at: Duration,
     /// The response time, or `None` if the outcome is unknown.
-    pub ended: Option<Duration>,
+    pub completed_at: Option<Duration>,
 }
 
 /// A state of the search: a partial linearization.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct State {
+struct SearchState {
     value: i64,
     /// The indexes of the calls that can take effect next.
-    open: Vec<usize>,
+    candidates: Vec<usize>,
     /// The index of the first call that must wait for one of the candidate calls.
     next: usize,
 }
@@ -68,41 +68,52 @@ struct State {
 /// place, and the calls just before them.
 pub fn check(initial: i64, history: &[Call]) -> Result<(), String> {
     let mut calls = history.to_vec();
-    calls.sort_by_key(|call| call.began);
-    let admit = |mut state: State| {
-        let precedes = |at: &usize, later: &Call| calls[*at].ended.is_some_and(|ended| ended < later.began);
-        while calls.get(state.next).is_some_and(|call| !state.open.iter().any(|at| precedes(at, call))) {
-            state.open.push(state.next);
+    calls.sort_by_key(|call| call.invoked_at);
+    let add_candidates = |mut state: SearchState| {
+        let precedes = |index: &usize, later: &Call| {
+            calls[*index].completed_at.is_some_and(|completed_at| completed_at < later.invoked_at)
+        };
+        while calls.get(state.next).is_some_and(|call| !state.candidates.iter().any(|index| precedes(index, call))) {
+            state.candidates.push(state.next);
             state.next += 1;
         }
         state
     };
-    let mut furthest = admit(State { value: initial, open: vec![], next: 0 });
-    let (mut stack, mut seen) = (vec![furthest.clone()], HashSet::new());
+    let mut furthest = add_candidates(SearchState { value: initial, candidates: vec![], next: 0 });
+    let (mut stack, mut visited) = (vec![furthest.clone()], HashSet::new());
     while let Some(state) = stack.pop() {
         let (completed, unknown): (Vec<usize>, Vec<usize>) =
-            state.open.iter().partition(|at| calls[**at].ended.is_some());
+            state.candidates.iter().partition(|index| calls[**index].completed_at.is_some());
         if completed.is_empty() {
             return Ok(());
         }
         // The stack pops the last entry first, which is the oldest completed call.
-        for at in unknown.into_iter().chain(completed.into_iter().rev()) {
-            let Some(value) = calls[at].op.after(state.value) else { continue };
-            let open = state.open.iter().copied().filter(|other| *other != at).collect();
-            let after = admit(State { value, open, next: state.next });
-            if seen.insert(after.clone()) {
-                stack.push(after);
+        for index in unknown.into_iter().chain(completed.into_iter().rev()) {
+            let Some(value) = calls[index].op.apply_to(state.value) else { continue };
+            let candidates = state.candidates.iter().copied().filter(|other| *other != index).collect();
+            let next_state = add_candidates(SearchState { value, candidates, next: state.next });
+            if visited.insert(next_state.clone()) {
+                stack.push(next_state);
             }
         }
-        if state.next - state.open.len() > furthest.next - furthest.open.len() {
+        if state.next - state.candidates.len() > furthest.next - furthest.candidates.len() {
             furthest = state;
         }
     }
-    let shown = (0..furthest.next).filter(|at| at + 12 >= furthest.next || furthest.open.contains(at));
-    let line = |at: usize| {
-        format!("\n  {} {:?}", if furthest.open.contains(&at) { "pending   " } else { "linearized" }, calls[at])
+    let reported_calls =
+        (0..furthest.next).filter(|index| index + 12 >= furthest.next || furthest.candidates.contains(index));
+    let line = |index: usize| {
+        format!(
+            "\n  {} {:?}",
+            if furthest.candidates.contains(&index) { "pending   " } else { "linearized" },
+            calls[index]
+        )
     };
-    Err(format!("no linearization continues from the value {}:{}", furthest.value, shown.map(line).collect::<String>()))
+    Err(format!(
+        "no linearization continues from the value {}:{}",
+        furthest.value,
+        reported_calls.map(line).collect::<String>()
+    ))
 }
 
 #[cfg(test)]
@@ -115,10 +126,10 @@ mod tests {
     const NEVER: u64 = u64::MAX;
 
     fn is_linearizable(history: &[(u64, u64, Op)]) -> bool {
-        let call = |&(began, ended, op): &(u64, u64, Op)| Call {
+        let call = |&(invoked_at, completed_at, op): &(u64, u64, Op)| Call {
             op,
-            began: Duration::from_millis(began),
-            ended: (ended != NEVER).then(|| Duration::from_millis(ended)),
+            invoked_at: Duration::from_millis(invoked_at),
+            completed_at: (completed_at != NEVER).then(|| Duration::from_millis(completed_at)),
         };
         check(0, &history.iter().map(call).collect::<Vec<_>>()).is_ok()
     }
@@ -169,9 +180,9 @@ mod tests {
         for n in 1..=3000 {
             let (time, new) = (100 + 10 * n, n as i64);
             let op = *rng.pick(&[Read(value), Write(new), Swap { from: value, to: new }, Mismatch(value - 1)]);
-            value = op.after(value).expect("the operation should be valid for the current value");
-            let ended = if n % 700 == 0 { NEVER } else { time + rng.bits() % 30 };
-            history.push((time - rng.bits() % 30, ended, op));
+            value = op.apply_to(value).expect("the operation should be valid for the current value");
+            let completed_at = if n % 700 == 0 { NEVER } else { time + rng.bits() % 30 };
+            history.push((time - rng.bits() % 30, completed_at, op));
         }
         assert!(is_linearizable(&history));
         history.push((20_000, 20_001, Read(0)));

@@ -22,29 +22,29 @@ pub const PASSWORD: &str = "s3cret";
 pub struct MariaDb {
     process: Option<Process>,
     directory: TempDir,
-    programs: Programs,
+    binaries: Binaries,
     /// User and group to run as.
     account: Option<(u32, u32)>,
     address: SocketAddr,
     settings: Vec<String>,
     /// The number of databases created so far.
-    databases: u32,
+    database_count: u32,
 }
 
 /// The paths of the MariaDB or MySQL binaries.
 #[derive(Debug)]
-struct Programs {
+struct Binaries {
     server: PathBuf,
     client: PathBuf,
     /// The program that initializes a data directory. `None` for MySQL, whose server does this itself.
     install: Option<PathBuf>,
 }
 
-impl Programs {
+impl Binaries {
     fn find() -> io::Result<Self> {
         if let Some(directory) = std::env::var_os("ATOLL_TEST_MYSQL") {
             let directory = PathBuf::from(directory);
-            return Ok(Programs { server: directory.join("mysqld"), client: directory.join("mysql"), install: None });
+            return Ok(Binaries { server: directory.join("mysqld"), client: directory.join("mysql"), install: None });
         }
         // MariaDB's packages install the server in a directory that is only on root's PATH.
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -56,7 +56,7 @@ impl Programs {
                 .find(|file| file.exists())
                 .ok_or_else(|| io::Error::other("no MariaDB found; scripts/test installs it"))
         };
-        Ok(Programs {
+        Ok(Binaries {
             server: program("mariadbd")?,
             client: program("mariadb")?,
             install: Some(program("mariadb-install-db")?),
@@ -78,20 +78,20 @@ impl MariaDb {
         let mut server = MariaDb {
             process: None,
             directory,
-            programs: Programs::find()?,
+            binaries: Binaries::find()?,
             account,
             address: (Ipv4Addr::LOCALHOST, free_port()?).into(),
             settings: settings.iter().map(|s| (*s).to_owned()).collect(),
-            databases: 0,
+            database_count: 0,
         };
-        let mut install = match &server.programs.install {
+        let mut install = match &server.binaries.install {
             Some(install) => {
                 let mut command = server.command(install);
                 command.args(["--no-defaults", "--skip-test-db", "--auth-root-authentication-method=normal"]);
                 command
             }
             None => {
-                let mut command = server.command(&server.programs.server);
+                let mut command = server.command(&server.binaries.server);
                 command.args(["--no-defaults", "--initialize-insecure", "--auto-generate-certs=OFF"]);
                 command
             }
@@ -129,7 +129,7 @@ impl MariaDb {
 
     /// Returns true if the server is MySQL.
     pub fn is_mysql(&self) -> bool {
-        self.programs.install.is_none()
+        self.binaries.install.is_none()
     }
 
     /// Returns the listening address.
@@ -147,8 +147,8 @@ impl MariaDb {
     /// # Errors
     /// If the MariaDB client is not installed or the statement fails.
     pub fn fresh_database(&mut self) -> io::Result<String> {
-        let name = format!("test{}", self.databases);
-        self.databases += 1;
+        let name = format!("test{}", self.database_count);
+        self.database_count += 1;
         self.query("app", &format!("CREATE DATABASE {name}"))?;
         Ok(self.url(&name))
     }
@@ -158,7 +158,7 @@ impl MariaDb {
     /// # Errors
     /// If the MariaDB client is not installed or the statement fails.
     pub fn query(&self, database: &str, sql: &str) -> io::Result<Vec<String>> {
-        let output = Command::new(&self.programs.client)
+        let output = Command::new(&self.binaries.client)
             // Without TLS, MySQL's client must request the public key that encrypts the password.
             .args(["--no-defaults", "--loose-get-server-public-key", "--host=127.0.0.1", "--user", USER])
             .args(["--batch", "--skip-column-names", "--database", database, "--execute", sql])
@@ -181,7 +181,7 @@ impl MariaDb {
     }
 
     /// Adds a setting that takes effect at the next start.
-    pub fn set(&mut self, setting: String) {
+    pub fn add_setting(&mut self, setting: String) {
         self.settings.push(setting);
     }
 
@@ -207,7 +207,7 @@ impl MariaDb {
     pub fn start_again(&mut self) -> io::Result<()> {
         let log = self.directory.path().join("log");
         let output = File::options().create(true).append(true).open(&log)?;
-        let mut command = self.command(&self.programs.server);
+        let mut command = self.command(&self.binaries.server);
         command
             .args(["--no-defaults", "--bind-address=127.0.0.1", "--skip-name-resolve", "--socket=socket"])
             .arg(format!("--datadir={}", self.data().display()))

@@ -51,7 +51,7 @@ impl Host {
     }
 
     /// Returns `mariadb` or `postgresql`, depending on this server's engine.
-    pub fn either<T>(&self, mariadb: T, postgresql: T) -> T {
+    pub fn by_engine<T>(&self, mariadb: T, postgresql: T) -> T {
         match self {
             Host::MariaDb(_) => mariadb,
             Host::PostgreSql(_) => postgresql,
@@ -70,16 +70,17 @@ impl Host {
     ///
     /// # Panics
     /// If the statement fails or no port is free.
-    pub fn member(&self) -> Member {
-        static MADE: AtomicU32 = AtomicU32::new(0);
-        let database = format!("member{}", MADE.fetch_add(1, Ordering::Relaxed));
+    pub fn create_member(&self) -> Member {
+        static MEMBER_COUNT: AtomicU32 = AtomicU32::new(0);
+        let database = format!("member{}", MEMBER_COUNT.fetch_add(1, Ordering::Relaxed));
         self.query_server(&format!("CREATE DATABASE {database}"));
         Member { database, forwarder: Forwarder::to(self.address()).expect("a port should be free") }
     }
 
     /// Returns the `CREATE SITE` statement for a member.
     pub fn create_site(&self, name: &str, member: &Member) -> String {
-        let (engine, user) = self.either(("mysql", format!("{USER}:{PASSWORD}")), ("postgres", "postgres".to_owned()));
+        let (engine, user) =
+            self.by_engine(("mysql", format!("{USER}:{PASSWORD}")), ("postgres", "postgres".to_owned()));
         let url = format!("{engine}://{user}@{}/{}", member.forwarder.address(), member.database);
         format!("CREATE SITE {name} ENGINE {engine} OPTIONS (url '{url}', pool_size '20')")
     }
@@ -100,29 +101,32 @@ impl Host {
 
     /// Like [`Host::query_directly`], for a statement that is not specific to a database.
     pub fn query_server(&self, sql: &str) -> Vec<String> {
-        self.query_directly(self.either("app", "postgres"), sql)
+        self.query_directly(self.by_engine("app", "postgres"), sql)
     }
 
     /// Returns the schema-qualified names of all tables of a member.
     pub fn tables(&self, member: &Member) -> Vec<String> {
-        let schemas = self.either("= database()", "IN ('atoll', 'public')");
-        let all = "SELECT concat(table_schema, '.', table_name) FROM information_schema.tables";
-        self.query_directly(&member.database, &format!("{all} WHERE table_schema {schemas} ORDER BY 1"))
+        let schemas = self.by_engine("= database()", "IN ('atoll', 'public')");
+        let tables_query = "SELECT concat(table_schema, '.', table_name) FROM information_schema.tables";
+        self.query_directly(&member.database, &format!("{tables_query} WHERE table_schema {schemas} ORDER BY 1"))
     }
 
     /// Returns the tables that Atoll has created for fragments, excluding the group's log.
-    pub fn fragments(&self, member: &Member) -> Vec<String> {
-        let all = self.either(
+    pub fn fragment_tables(&self, member: &Member) -> Vec<String> {
+        let tables_query = self.by_engine(
             "SELECT table_name AS name, table_comment AS about FROM information_schema.tables WHERE table_schema = database()",
             "SELECT oid::regclass::text AS name, obj_description(oid, 'pg_class') AS about FROM pg_class WHERE relkind = 'r'",
         );
-        let chosen = "about LIKE 'Atoll: fragment %' AND about NOT LIKE '% log of replica group %'";
-        self.query_directly(&member.database, &format!("SELECT name FROM ({all}) AS t WHERE {chosen} ORDER BY 1"))
+        let filter = "about LIKE 'Atoll: fragment %' AND about NOT LIKE '% log of replica group %'";
+        self.query_directly(
+            &member.database,
+            &format!("SELECT name FROM ({tables_query}) AS t WHERE {filter} ORDER BY 1"),
+        )
     }
 
     /// Drops and recreates a member's database.
     pub fn wipe(&self, member: &Member) {
-        self.query_server(&format!("DROP DATABASE {}{}", member.database, self.either("", " WITH (FORCE)")));
+        self.query_server(&format!("DROP DATABASE {}{}", member.database, self.by_engine("", " WITH (FORCE)")));
         self.query_server(&format!("CREATE DATABASE {}", member.database));
     }
 
@@ -131,18 +135,18 @@ impl Host {
     /// # Errors
     /// If the server is not running.
     pub fn signal(&self, signal: &str) -> io::Result<()> {
-        let first = match self {
+        let main_pid = match self {
             Host::MariaDb(server) => server.process_id(),
             Host::PostgreSql(server) => server.process_id(),
         };
-        let first = first.ok_or_else(|| io::Error::other("the server is not running"))?;
+        let main_pid = main_pid.ok_or_else(|| io::Error::other("the server is not running"))?;
         // Ignore errors for children that have just exited.
-        let send = |signal: &str, to: &[u32]| {
-            Command::new("kill").arg(signal).args(to.iter().map(u32::to_string)).stderr(Stdio::null()).status()
+        let send = |signal: &str, pids: &[u32]| {
+            Command::new("kill").arg(signal).args(pids.iter().map(u32::to_string)).stderr(Stdio::null()).status()
         };
         // Stop the parent first so that it forks no more children.
-        send("-STOP", &[first])?;
-        send(signal, &[children(first)?, vec![first]].concat()).map(drop)
+        send("-STOP", &[main_pid])?;
+        send(signal, &[children(main_pid)?, vec![main_pid]].concat()).map(drop)
     }
 
     /// Sends SIGKILL to all of the server's processes.

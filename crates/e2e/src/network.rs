@@ -24,11 +24,11 @@ impl NetNamespace {
     /// `PermissionDenied` if this user may not create namespaces.
     fn new() -> io::Result<Self> {
         // A namespace disappears with its thread unless a file descriptor keeps it alive.
-        let made = std::thread::spawn(|| {
+        let creator_thread = std::thread::spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
             File::open("/proc/thread-self/ns/net")
         });
-        let host = NetNamespace { namespace: made.join().expect("the thread should not panic")? };
+        let host = NetNamespace { namespace: creator_thread.join().expect("the thread should not panic")? };
         host.ip("link set lo up")?;
         Ok(host)
     }
@@ -37,17 +37,17 @@ impl NetNamespace {
     ///
     /// # Errors
     /// If the namespace cannot be entered.
-    pub fn within<T: Send>(&self, action: impl FnOnce() -> T + Send) -> io::Result<T> {
-        let there = || {
+    pub fn run_inside<T: Send>(&self, action: impl FnOnce() -> T + Send) -> io::Result<T> {
+        let enter_and_run = || {
             setns(&self.namespace, CloneFlags::CLONE_NEWNET)?;
             Ok(action())
         };
-        std::thread::scope(|scope| scope.spawn(there).join().expect("the action should not panic"))
+        std::thread::scope(|scope| scope.spawn(enter_and_run).join().expect("the action should not panic"))
     }
 
     /// Runs `ip` in the namespace.
     fn ip(&self, arguments: &str) -> io::Result<()> {
-        let output = self.within(|| Command::new("ip").args(arguments.split(' ')).output())?;
+        let output = self.run_inside(|| Command::new("ip").args(arguments.split(' ')).output())?;
         let output = output.map_err(|e| io::Error::other(format!("ip: {e}; scripts/test installs it")))?;
         if output.status.success() {
             return Ok(());
@@ -75,7 +75,7 @@ impl Network {
     pub fn new() -> io::Result<Self> {
         let router = NetNamespace::new()?;
         // This file applies to the namespace of the thread that opens it.
-        router.within(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??;
+        router.run_inside(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??;
         Ok(Network { router })
     }
 

@@ -26,7 +26,7 @@ impl Bucket {
     /// # Errors
     /// If the store does not start. The error includes the end of its log.
     pub fn start() -> io::Result<Option<Self>> {
-        let Some(program) = program() else { return Ok(None) };
+        let Some(program) = find_seaweedfs() else { return Ok(None) };
         let directory = tempfile::Builder::new().prefix("atoll-s3-").tempdir()?;
         let path = directory.path();
         let keys = r#"{"identities": [{"name": "atoll", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin"]}]}"#;
@@ -44,10 +44,10 @@ impl Bucket {
         let command = command.current_dir(path).env("HOME", path).stdin(Stdio::null());
         let process = Process(command.stdout(output.try_clone()?).stderr(output).spawn()?);
         let bucket = Bucket { _process: process, address, _directory: directory };
-        let began = Instant::now();
+        let started = Instant::now();
         // Retry until the store is ready to create the bucket.
         while !bucket.try_create()? {
-            if began.elapsed() > STARTUP_TIMEOUT {
+            if started.elapsed() > STARTUP_TIMEOUT {
                 let log = tail(&bucket._directory.path().join("log"));
                 return Err(io::Error::other(format!("the object store did not start\n{log}")));
             }
@@ -57,12 +57,12 @@ impl Bucket {
     }
 
     fn try_create(&self) -> io::Result<bool> {
-        let made = Command::new("curl")
+        let status = Command::new("curl")
             .args(["--silent", "--fail", "--max-time", "10", "--aws-sigv4", "aws:amz:us-east-1:s3"])
             .args(["--user", "key:secret", "--request", "PUT", &self.url()])
             .stdout(Stdio::null())
             .status()?;
-        Ok(made.success())
+        Ok(status.success())
     }
 
     fn url(&self) -> String {
@@ -75,8 +75,11 @@ impl Bucket {
     }
 }
 
-fn program() -> Option<PathBuf> {
-    let given = std::env::var_os("ATOLL_TEST_WEED").map(PathBuf::from);
+fn find_seaweedfs() -> Option<PathBuf> {
+    let configured_path = std::env::var_os("ATOLL_TEST_WEED").map(PathBuf::from);
     let paths = std::env::var_os("PATH").unwrap_or_default();
-    given.into_iter().chain(std::env::split_paths(&paths).map(|path| path.join("weed"))).find(|path| path.exists())
+    configured_path
+        .into_iter()
+        .chain(std::env::split_paths(&paths).map(|path| path.join("weed")))
+        .find(|path| path.exists())
 }

@@ -11,19 +11,19 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The length of the HTTP/2 client connection preface.
-const PREFACE: usize = 24;
+const PREFACE_LEN: usize = 24;
 /// The length of a frame header: length (3 bytes), type, flags and stream ID (4 bytes).
-const HEAD: usize = 9;
+const FRAME_HEADER_LEN: usize = 9;
 /// The type of DATA frames.
-const DATA: u8 = 0;
+const DATA_FRAME_TYPE: u8 = 0;
 
 /// A proxy to one address. It runs until the test process exits, because nodes keep reconnecting until they are
 /// stopped.
 #[derive(Clone, Debug)]
 pub struct Proxy {
     address: SocketAddr,
-    damages: Arc<AtomicBool>,
-    damaged: Arc<AtomicUsize>,
+    is_corrupting: Arc<AtomicBool>,
+    flipped_bits: Arc<AtomicUsize>,
 }
 
 impl Proxy {
@@ -33,8 +33,8 @@ impl Proxy {
     /// If no port is free.
     pub fn to(target: SocketAddr) -> io::Result<Proxy> {
         let listener = TcpListener::bind(loopback(0))?;
-        let (damages, damaged) = (Arc::default(), Arc::default());
-        let proxy = Proxy { address: listener.local_addr()?, damages, damaged };
+        let (is_corrupting, flipped_bits) = (Arc::default(), Arc::default());
+        let proxy = Proxy { address: listener.local_addr()?, is_corrupting, flipped_bits };
         let this = proxy.clone();
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -53,22 +53,22 @@ impl Proxy {
     }
 
     /// Enables or disables periodic single-bit flips.
-    pub fn damage(&self, damages: bool) {
-        self.damages.store(damages, Ordering::Relaxed);
+    pub fn set_corrupting(&self, is_corrupting: bool) {
+        self.is_corrupting.store(is_corrupting, Ordering::Relaxed);
     }
 
     /// Returns the number of bits flipped.
-    pub fn damaged(&self) -> usize {
-        self.damaged.load(Ordering::Relaxed)
+    pub fn flipped_bits(&self) -> usize {
+        self.flipped_bits.load(Ordering::Relaxed)
     }
 
     fn forward_connection(&self, client: &TcpStream, server: &TcpStream) -> io::Result<()> {
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
-        for (from, to, preface) in [(client, server, PREFACE), (server, client, 0)] {
+        for (from, to, preface_len) in [(client, server, PREFACE_LEN), (server, client, 0)] {
             let (this, from, to) = (self.clone(), from.try_clone()?, to.try_clone()?);
             std::thread::spawn(move || {
-                let _ = this.forward(&from, &to, preface);
+                let _ = this.forward(&from, &to, preface_len);
                 let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
             });
         }
@@ -76,23 +76,27 @@ impl Proxy {
     }
 
     /// Forwards one direction of a connection frame by frame until it closes.
-    fn forward(&self, mut from: &TcpStream, mut to: &TcpStream, preface: usize) -> io::Result<()> {
-        const PAUSE: Duration = Duration::from_millis(400);
-        let (mut frame, mut last) = (vec![0; preface], Instant::now());
+    fn forward(&self, mut from: &TcpStream, mut to: &TcpStream, preface_len: usize) -> io::Result<()> {
+        const CORRUPTION_INTERVAL: Duration = Duration::from_millis(400);
+        let (mut frame, mut last_flip) = (vec![0; preface_len], Instant::now());
         from.read_exact(&mut frame)?;
         to.write_all(&frame)?;
         loop {
-            frame.resize(HEAD, 0);
+            frame.resize(FRAME_HEADER_LEN, 0);
             from.read_exact(&mut frame)?;
             let length = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize;
-            frame.resize(HEAD + length, 0);
-            from.read_exact(&mut frame[HEAD..])?;
-            if frame[3] == DATA && length > 0 && self.damages.load(Ordering::Relaxed) && last.elapsed() > PAUSE {
-                last = Instant::now();
-                self.damaged.fetch_add(1, Ordering::Relaxed);
+            frame.resize(FRAME_HEADER_LEN + length, 0);
+            from.read_exact(&mut frame[FRAME_HEADER_LEN..])?;
+            if frame[3] == DATA_FRAME_TYPE
+                && length > 0
+                && self.is_corrupting.load(Ordering::Relaxed)
+                && last_flip.elapsed() > CORRUPTION_INTERVAL
+            {
+                last_flip = Instant::now();
+                self.flipped_bits.fetch_add(1, Ordering::Relaxed);
                 // The last payload byte always belongs to a gRPC message, so flipping it leaves the HTTP/2 framing
                 // intact.
-                frame[HEAD + length - 1] ^= 1;
+                frame[FRAME_HEADER_LEN + length - 1] ^= 1;
             }
             to.write_all(&frame)?;
         }

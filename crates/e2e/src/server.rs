@@ -84,11 +84,11 @@ impl Drop for Process {
 pub fn free_port() -> io::Result<u16> {
     const FIRST: u32 = 12_000;
     const COUNT: u32 = 20_000;
-    static TRIED: AtomicU32 = AtomicU32::new(0);
+    static NEXT_OFFSET: AtomicU32 = AtomicU32::new(0);
     let begin = std::process::id().wrapping_mul(127);
     for _ in 0..COUNT {
-        let at = begin.wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed)) % COUNT;
-        let port = u16::try_from(FIRST + at).map_err(io::Error::other)?;
+        let offset = begin.wrapping_add(NEXT_OFFSET.fetch_add(1, Ordering::Relaxed)) % COUNT;
+        let port = u16::try_from(FIRST + offset).map_err(io::Error::other)?;
         if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
             return Ok(port);
         }
@@ -108,15 +108,15 @@ pub(crate) fn wait_until_ready(
 ) -> io::Result<()> {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let problem = match connect().and_then(|mut c| c.query("SELECT 1")) {
+        let error = match connect().and_then(|mut c| c.query("SELECT 1")) {
             Ok(_) => return Ok(()),
-            Err(problem) => problem,
+            Err(error) => error,
         };
         if let Some(status) = process.0.try_wait()? {
             return Err(io::Error::other(format!("the server exited: {status}\n{}", tail(log))));
         }
         if Instant::now() > deadline {
-            return Err(io::Error::other(format!("the server did not respond: {problem}\n{}", tail(log))));
+            return Err(io::Error::other(format!("the server did not respond: {error}\n{}", tail(log))));
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -134,12 +134,12 @@ pub(crate) fn tail(log: &Path) -> String {
 pub struct PostgreSql {
     process: Option<Process>,
     directory: TempDir,
-    programs: PathBuf,
+    bin_directory: PathBuf,
     /// User and group to run as.
     account: Option<(u32, u32)>,
     address: SocketAddr,
     database: String,
-    databases: AtomicU32,
+    database_count: AtomicU32,
     settings: Vec<String>,
 }
 
@@ -161,7 +161,7 @@ impl PostgreSql {
     }
 
     fn try_start(settings: &[&str]) -> io::Result<Self> {
-        let programs = postgres_programs().ok_or_else(|| {
+        let bin_directory = postgres_programs().ok_or_else(|| {
             io::Error::other("no PostgreSQL found; scripts/test installs it, or set ATOLL_TEST_PG_BIN")
         })?;
         let directory = tempfile::Builder::new().prefix("atoll-pg-").tempdir()?;
@@ -172,11 +172,11 @@ impl PostgreSql {
         let mut server = PostgreSql {
             process: None,
             directory,
-            programs,
+            bin_directory,
             account,
             address: loopback(0),
             database: "postgres".to_string(),
-            databases: AtomicU32::new(0),
+            database_count: AtomicU32::new(0),
             settings: settings.iter().map(|setting| (*setting).to_owned()).collect(),
         };
         let init = server
@@ -198,7 +198,7 @@ impl PostgreSql {
     }
 
     fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(self.programs.join(program));
+        let mut command = Command::new(self.bin_directory.join(program));
         command.current_dir(self.directory.path()).env_remove("PGDATA").stdin(Stdio::null());
         if let Some((uid, gid)) = self.account {
             command.uid(uid).gid(gid);
@@ -207,7 +207,7 @@ impl PostgreSql {
     }
 
     /// Sends a signal and waits for the server to exit.
-    fn end(&mut self, signal: &str) {
+    fn stop_with_signal(&mut self, signal: &str) {
         let Some(mut process) = self.process.take() else {
             return;
         };
@@ -224,7 +224,7 @@ impl PostgreSql {
     }
 
     /// Adds a setting that takes effect at the next start.
-    pub fn set(&mut self, setting: &str) {
+    pub fn add_setting(&mut self, setting: &str) {
         self.settings.push(setting.to_owned());
     }
 
@@ -244,7 +244,7 @@ impl PostgreSql {
     /// # Panics
     /// If the statement fails.
     pub fn fresh_database(&mut self) {
-        let name = format!("test{}", self.databases.fetch_add(1, Ordering::Relaxed));
+        let name = format!("test{}", self.database_count.fetch_add(1, Ordering::Relaxed));
         Client::connect(self.address, "postgres", "postgres")
             .and_then(|mut c| c.query(&format!("CREATE DATABASE {name} TEMPLATE template0")))
             .unwrap_or_else(|e| panic!("CREATE DATABASE {name}: {e}"));
@@ -255,14 +255,14 @@ impl PostgreSql {
 impl Drop for PostgreSql {
     fn drop(&mut self) {
         // A fast shutdown also stops the child processes. SIGKILL would leak shared memory.
-        self.end("-INT");
+        self.stop_with_signal("-INT");
     }
 }
 
 impl Crash for PostgreSql {
     fn crash(&mut self) {
         // An immediate shutdown writes nothing, so the next start runs crash recovery.
-        self.end("-QUIT");
+        self.stop_with_signal("-QUIT");
     }
 
     fn start_again(&mut self) -> io::Result<()> {
@@ -321,7 +321,7 @@ pub fn postgres_programs() -> Option<PathBuf> {
     if preferred.join("initdb").exists() {
         return Some(preferred);
     }
-    let mut found: Vec<PathBuf> = std::fs::read_dir("/usr/lib/postgresql")
+    let mut candidates: Vec<PathBuf> = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()
         .flatten()
         .flatten()
@@ -329,8 +329,8 @@ pub fn postgres_programs() -> Option<PathBuf> {
         .chain(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()))
         .filter(|directory| directory.join("initdb").exists())
         .collect();
-    found.sort();
-    found.pop()
+    candidates.sort();
+    candidates.pop()
 }
 
 /// Returns the user and group to run a database server as, if the current user is root. PostgreSQL does not run as
@@ -364,7 +364,7 @@ pub struct Atoll {
     /// The dedicated file system that holds the data directory, if any.
     disk: Option<SmallDisk>,
     /// A statement that is run at the start of each connection.
-    setting: Option<&'static str>,
+    connection_setup_sql: Option<&'static str>,
 }
 
 impl Atoll {
@@ -384,7 +384,7 @@ impl Atoll {
             sql: loopback(0),
             http: loopback(0),
             disk,
-            setting: None,
+            connection_setup_sql: None,
         };
         atoll.restart().unwrap_or_else(|e| panic!("could not start a private Atoll: {e}"));
         atoll
@@ -392,7 +392,7 @@ impl Atoll {
 
     /// Runs `sql` at the start of each connection.
     pub fn with_setting(mut self, sql: &'static str) -> Self {
-        self.setting = Some(sql);
+        self.connection_setup_sql = Some(sql);
         self
     }
 
@@ -456,10 +456,10 @@ impl Atoll {
         let deadline = Instant::now() + Duration::from_secs(30);
         while Instant::now() < deadline {
             if let Some(status) = process.0.try_wait()? {
-                let problem = || {
+                let exit_error = || {
                     io::Error::other(format!("the server exited with {status} after SIGTERM\n{}", tail(&self.log())))
                 };
-                return if status.success() { Ok(()) } else { Err(problem()) };
+                return if status.success() { Ok(()) } else { Err(exit_error()) };
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -526,7 +526,7 @@ impl Crash for Atoll {
 impl Server for Atoll {
     fn connect(&self) -> Result<Client, Error> {
         let mut client = Client::connect(self.address(), self.user(), self.database())?;
-        if let Some(sql) = self.setting {
+        if let Some(sql) = self.connection_setup_sql {
             client.query(sql)?;
         }
         Ok(client)

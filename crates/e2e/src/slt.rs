@@ -9,7 +9,7 @@
 //!
 //! The values in a row are separated by ` | `. NULL is written as `NULL` and an empty string as `(empty)`.
 
-use crate::compare::{Kind, format_row, same_rows};
+use crate::compare::{ColumnKind, format_row, same_rows};
 use crate::layout::Layout;
 use crate::server::Server;
 use crate::wire::{Client, Error, Protocol, Reply};
@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug)]
 pub struct Script {
     path: PathBuf,
-    except: Vec<String>,
+    excluded_layouts: Vec<String>,
     items: Vec<Item>,
 }
 
@@ -48,7 +48,7 @@ enum Expected {
     Ok,
     Count(u64),
     Error(String),
-    Rows { kinds: Vec<Kind>, ordered: bool, rows: Vec<String> },
+    Rows { kinds: Vec<ColumnKind>, ordered: bool, rows: Vec<String> },
 }
 
 /// A record whose result differed from the expected one.
@@ -69,7 +69,7 @@ impl Script {
     /// Panics if the file cannot be read or parsed. The message includes the location.
     pub fn read(path: &Path) -> Self {
         let text = std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-        let mut script = Script { path: path.to_path_buf(), except: Vec::new(), items: Vec::new() };
+        let mut script = Script { path: path.to_path_buf(), excluded_layouts: Vec::new(), items: Vec::new() };
         let mut lines = text.lines().enumerate().peekable();
         let (mut conditions, mut connection) = (Vec::new(), None);
         while let Some((index, line)) = lines.next() {
@@ -77,7 +77,7 @@ impl Script {
             let words: Vec<&str> = line.split_whitespace().collect();
             match words.as_slice() {
                 ["except", names @ ..] => {
-                    script.except.extend(names.iter().map(ToString::to_string));
+                    script.excluded_layouts.extend(names.iter().map(ToString::to_string));
                     script.items.push(Item::Other(line.to_string()));
                     continue;
                 }
@@ -117,7 +117,7 @@ impl Script {
                 }
                 ["statement", "error", sqlstate] => Expected::Error((*sqlstate).to_string()),
                 ["query", kinds, sort @ ..] => Expected::Rows {
-                    kinds: kinds.chars().filter_map(Kind::from_letter).collect(),
+                    kinds: kinds.chars().filter_map(ColumnKind::from_letter).collect(),
                     ordered: sort.is_empty(),
                     rows,
                 },
@@ -136,7 +136,7 @@ impl Script {
 
     /// Returns true if the script applies to `layout`.
     pub fn is_for(&self, layout: Layout) -> bool {
-        !self.except.iter().any(|name| layout.matches_name(name))
+        !self.excluded_layouts.iter().any(|name| layout.matches_name(name))
     }
 
     /// Runs the script on an empty server, with the external databases at `urls` as sites. Returns the number of
@@ -198,8 +198,8 @@ impl Script {
                         assert!(!matches!(result, Err(Error::Io(_))), "{}: {result:?}", record.sql);
                         record.expected = to_expectation(&result, &record.sql);
                     }
-                    for (only, name) in &record.conditions {
-                        let _ = writeln!(text, "{} {name}", if *only { "onlyif" } else { "skipif" });
+                    for (is_onlyif, name) in &record.conditions {
+                        let _ = writeln!(text, "{} {name}", if *is_onlyif { "onlyif" } else { "skipif" });
                     }
                     if let Some(name) = &record.connection {
                         let _ = writeln!(text, "connection {name}");
@@ -227,7 +227,7 @@ impl Script {
 
 impl Record {
     fn is_for(&self, layout: Layout) -> bool {
-        self.conditions.iter().all(|(only, name)| layout.matches_name(name) == *only)
+        self.conditions.iter().all(|(is_onlyif, name)| layout.matches_name(name) == *is_onlyif)
     }
 }
 
@@ -272,7 +272,7 @@ fn to_expectation(result: &Result<Reply, Error>, sql: &str) -> Expected {
         Err(Error::Sql { sqlstate, .. }) => Expected::Error(sqlstate.clone()),
         Ok(reply) => match &reply.columns {
             Some(columns) => Expected::Rows {
-                kinds: columns.iter().map(|c| Kind::of(c.type_oid)).collect(),
+                kinds: columns.iter().map(|c| ColumnKind::of(c.type_oid)).collect(),
                 ordered: is_ordered(sql),
                 rows: {
                     let mut rows: Vec<String> = reply.rows.iter().map(format_row).collect();
@@ -283,9 +283,9 @@ fn to_expectation(result: &Result<Reply, Error>, sql: &str) -> Expected {
                 },
             },
             None => {
-                let counted = ["INSERT", "UPDATE", "DELETE"].iter().any(|t| reply.tag.starts_with(t));
+                let has_row_count = ["INSERT", "UPDATE", "DELETE"].iter().any(|t| reply.tag.starts_with(t));
                 match reply.tag.rsplit(' ').next().and_then(|n| n.parse().ok()) {
-                    Some(n) if counted => Expected::Count(n),
+                    Some(n) if has_row_count => Expected::Count(n),
                     _ => Expected::Ok,
                 }
             }

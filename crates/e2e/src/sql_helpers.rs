@@ -26,10 +26,10 @@ pub fn run(client: &mut Client, sql: &str) {
 /// If it fails.
 pub fn rows(client: &mut Client, sql: &str) -> Vec<String> {
     let reply = client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
-    let shown = |row: &Vec<Option<String>>| {
+    let format_row = |row: &Vec<Option<String>>| {
         row.iter().map(|value| value.as_deref().unwrap_or("-").to_owned()).collect::<Vec<_>>().join(",")
     };
-    reply.rows.iter().map(shown).collect()
+    reply.rows.iter().map(format_row).collect()
 }
 
 /// Runs a statement that must fail, and returns the SQLSTATE and message.
@@ -53,11 +53,11 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn await_query_result(client: &mut Client, query: &str, expected: &[&str]) {
     let started = Instant::now();
     loop {
-        let found = rows(client, query);
-        if found == expected {
+        let actual = rows(client, query);
+        if actual == expected {
             return;
         }
-        assert!(started.elapsed() < WAIT_TIMEOUT, "{query}: found {found:?}, expected {expected:?}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "{query}: found {actual:?}, expected {expected:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -37,12 +37,12 @@ impl Standby {
         if let Some((uid, gid)) = server_account()? {
             std::os::unix::fs::chown(directory.path(), Some(uid), Some(gid))?;
         }
-        let copied = command(directory.path(), "pg_basebackup")?
+        let backup = command(directory.path(), "pg_basebackup")?
             .args(["--write-recovery-conf", "--no-sync", "--checkpoint=fast", "--pgdata=data", "--username=postgres"])
             .args(["--host=127.0.0.1", &format!("--port={}", primary.address().port())])
             .output()?;
-        if !copied.status.success() {
-            return Err(io::Error::other(String::from_utf8_lossy(&copied.stderr).into_owned()));
+        if !backup.status.success() {
+            return Err(io::Error::other(String::from_utf8_lossy(&backup.stderr).into_owned()));
         }
         let (address, log) = (loopback(free_port()?), directory.path().join("log"));
         let output = File::create(&log)?;

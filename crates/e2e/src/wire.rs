@@ -86,9 +86,9 @@ pub struct Client {
     input: BytesMut,
     output: BytesMut,
     status: u8,
-    key: Option<(i32, i32)>,
+    cancel_key: Option<(i32, i32)>,
     address: SocketAddr,
-    advice: String,
+    detail_and_hint: String,
     constraint: Option<String>,
     notices: Vec<String>,
 }
@@ -104,9 +104,9 @@ impl Client {
             input: BytesMut::new(),
             output: BytesMut::new(),
             status: b'?',
-            key: None,
+            cancel_key: None,
             address,
-            advice: String::new(),
+            detail_and_hint: String::new(),
             constraint: None,
             notices: vec![],
         };
@@ -129,8 +129,8 @@ impl Client {
     }
 
     /// Returns the DETAIL and HINT of the last error.
-    pub fn advice(&self) -> &str {
-        &self.advice
+    pub fn detail_and_hint(&self) -> &str {
+        &self.detail_and_hint
     }
 
     /// Returns the constraint name reported with the last error.
@@ -243,7 +243,7 @@ impl Client {
     /// Returns a function that cancels this connection's current statement by sending a cancel request on a new
     /// connection.
     pub fn cancel_handle(&self) -> Option<impl FnOnce() -> io::Result<()> + Send + use<>> {
-        let ((process, secret), address) = (self.key?, self.address);
+        let ((process, secret), address) = (self.cancel_key?, self.address);
         Some(move || {
             let mut message = BytesMut::new();
             frontend::cancel_request(process, secret, &mut message);
@@ -307,7 +307,9 @@ impl Client {
                     reply.rows.push(row);
                 }
                 backend::Message::CommandComplete(body) => reply.tag = body.tag()?.to_string(),
-                backend::Message::BackendKeyData(body) => self.key = Some((body.process_id(), body.secret_key())),
+                backend::Message::BackendKeyData(body) => {
+                    self.cancel_key = Some((body.process_id(), body.secret_key()))
+                }
                 backend::Message::ErrorResponse(body) => error = Some(self.parse_error_response(&body)?),
                 backend::Message::NoticeResponse(body) => {
                     let message = body.fields().find(|field| Ok(field.type_() == b'M'))?;
@@ -329,7 +331,7 @@ impl Client {
 
     fn parse_error_response(&mut self, body: &backend::ErrorResponseBody) -> io::Result<Error> {
         let (mut sqlstate, mut message) = (String::new(), String::new());
-        self.advice.clear();
+        self.detail_and_hint.clear();
         self.constraint = None;
         let mut fields = body.fields();
         while let Some(field) = fields.next()? {
@@ -338,7 +340,7 @@ impl Client {
                 b'C' => sqlstate = value(),
                 b'M' => message = value(),
                 b'n' => self.constraint = Some(value()),
-                b'D' | b'H' => self.advice += &(value() + "\n"),
+                b'D' | b'H' => self.detail_and_hint += &(value() + "\n"),
                 _ => {}
             }
         }

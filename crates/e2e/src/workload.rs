@@ -4,7 +4,7 @@
 //! Invariant: an outcome counts as unknown only if the connection broke or the server reported it as unknown. A
 //! transaction that failed with any other error must have no effect.
 
-use crate::bank::{TOTAL, Teller, is_interrupted, is_transient};
+use crate::bank::{TOTAL_BALANCE, Teller, is_interrupted, is_transient};
 use crate::cluster::CLUSTER_TIMEOUT;
 use crate::linearizable::{self, Call, Op};
 use crate::rng::Rng;
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The size of each client's range of values and row IDs. Client `n` counts up from `n` times this size.
-const STRIDE: i64 = 100_000_000;
+const IDS_PER_CLIENT: i64 = 100_000_000;
 
 /// The workload of one client.
 pub trait Worker: Send {
@@ -29,7 +29,7 @@ pub trait Worker: Send {
     ///
     /// # Errors
     /// Returns any server or connection error. The transaction may still be open.
-    fn step(&mut self, client: &mut Client) -> Result<(), Error>;
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error>;
 }
 
 /// Returns true if a commit that failed with `error` may have succeeded anyway.
@@ -39,38 +39,41 @@ pub fn is_outcome_unknown(error: &Error) -> bool {
 
 /// A handle to the running workers, for use by the code that injects faults.
 #[derive(Debug)]
-pub struct Load {
+pub struct Workload {
     /// The number of transactions completed by each worker.
-    steps: Vec<AtomicUsize>,
+    completed_transactions: Vec<AtomicUsize>,
     stop: AtomicBool,
 }
 
-impl Load {
+impl Workload {
     /// Runs the workers while `scenario` executes. `connect` opens a connection for the worker with the given index.
     /// Returns one line for each error that a fault cannot explain, up to five per worker.
     pub fn run_during(
         workers: Vec<&mut dyn Worker>,
         connect: &(dyn Fn(usize) -> Result<Client, Error> + Sync),
-        scenario: impl FnOnce(&Load),
+        scenario: impl FnOnce(&Workload),
     ) -> Vec<String> {
         /// Drop guard that stops the workers even after a panic. Otherwise the thread scope would wait for them
         /// forever.
-        struct StopOnDrop<'a>(&'a Load);
+        struct StopOnDrop<'a>(&'a Workload);
         impl Drop for StopOnDrop<'_> {
             fn drop(&mut self) {
                 self.0.stop.store(true, Ordering::Relaxed);
             }
         }
-        let load = &Load { steps: workers.iter().map(|_| AtomicUsize::new(0)).collect(), stop: AtomicBool::new(false) };
+        let workload = &Workload {
+            completed_transactions: workers.iter().map(|_| AtomicUsize::new(0)).collect(),
+            stop: AtomicBool::new(false),
+        };
         std::thread::scope(|scope| {
-            let stop = StopOnDrop(load);
-            let begin = |(index, worker)| scope.spawn(move || load.run_worker(index, worker, connect));
-            let threads: Vec<_> = workers.into_iter().enumerate().map(begin).collect();
-            load.wait_for_progress();
-            scenario(load);
-            load.wait_for_progress();
+            let stop = StopOnDrop(workload);
+            let spawn_worker = |(index, worker)| scope.spawn(move || workload.run_worker(index, worker, connect));
+            let threads: Vec<_> = workers.into_iter().enumerate().map(spawn_worker).collect();
+            workload.wait_for_progress();
+            scenario(workload);
+            workload.wait_for_progress();
             drop(stop);
-            println!("transactions per client: {:?}", load.steps);
+            println!("transactions per client: {:?}", workload.completed_transactions);
             threads.into_iter().flat_map(|thread| thread.join().expect("client thread should not panic")).collect()
         })
     }
@@ -80,10 +83,11 @@ impl Load {
     /// # Panics
     /// Panics if this takes longer than [`CLUSTER_TIMEOUT`].
     pub fn wait_for_progress(&self) {
-        let (began, before) = (Instant::now(), self.steps.iter().map(|steps| steps.load(Ordering::Relaxed)));
+        let (started, before) =
+            (Instant::now(), self.completed_transactions.iter().map(|steps| steps.load(Ordering::Relaxed)));
         for (index, before) in before.collect::<Vec<_>>().into_iter().enumerate() {
-            while self.steps[index].load(Ordering::Relaxed) < before + 2 {
-                assert!(began.elapsed() < CLUSTER_TIMEOUT, "client {index} made no progress");
+            while self.completed_transactions[index].load(Ordering::Relaxed) < before + 2 {
+                assert!(started.elapsed() < CLUSTER_TIMEOUT, "client {index} made no progress");
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
@@ -102,8 +106,8 @@ impl Load {
             let Ok(mut client) = session.take().map_or_else(|| begin_session(connect(index)?, worker), Ok) else {
                 continue;
             };
-            let Err(error) = worker.step(&mut client) else {
-                self.steps[index].fetch_add(1, Ordering::Relaxed);
+            let Err(error) = worker.run_transaction(&mut client) else {
+                self.completed_transactions[index].fetch_add(1, Ordering::Relaxed);
                 session = Some(client);
                 continue;
             };
@@ -112,7 +116,7 @@ impl Load {
                 Error::Sql { sqlstate, .. } => is_transient(sqlstate) || is_interrupted(sqlstate),
             };
             if !is_expected {
-                unexpected.insert(format!("client {index}: {error} {}", client.advice()));
+                unexpected.insert(format!("client {index}: {error} {}", client.detail_and_hint()));
             }
             errors.entry(error.sqlstate().map(str::to_owned)).or_insert((0, error.to_string())).0 += 1;
             session = (error.sqlstate().is_some() && client.query("ROLLBACK").is_ok()).then_some(client);
@@ -151,8 +155,8 @@ impl Registers {
     const ACTIVE_KEYS: usize = 3;
 
     /// Creates the table on `site`, with enough rows for `rotations` calls to [`Registers::rotate_keys`].
-    pub fn create(client: &mut Client, site: &str, turns: usize) -> Self {
-        let last = (turns + 1) * Self::ACTIVE_KEYS - 1;
+    pub fn create(client: &mut Client, site: &str, rotations: usize) -> Self {
+        let last = (rotations + 1) * Self::ACTIVE_KEYS - 1;
         rows(client, &format!("CREATE TABLE registers (id int PRIMARY KEY, value bigint NOT NULL) TABLESPACE {site}"));
         rows(client, &format!("INSERT INTO registers SELECT g, 0 FROM generate_series(0, {last}) g"));
         Registers { start: Instant::now(), generation: AtomicUsize::new(0) }
@@ -169,9 +173,9 @@ impl Registers {
         RegisterClient {
             registers: self,
             rng,
-            next: number * STRIDE,
+            last_value: number * IDS_PER_CLIENT,
             reads_from_followers: false,
-            seen: BTreeMap::new(),
+            last_observed: BTreeMap::new(),
             calls: vec![],
         }
     }
@@ -179,11 +183,11 @@ impl Registers {
     /// Checks that each register's history, ending with its current value, is linearizable. Returns one line per
     /// violation.
     pub fn audit(&self, client: &mut Client, clients: &[RegisterClient]) -> Vec<String> {
-        let began = self.start.elapsed();
+        let invoked_at = self.start.elapsed();
         let values = rows(client, "SELECT value FROM registers ORDER BY id");
-        let ended = Some(self.start.elapsed());
+        let completed_at = Some(self.start.elapsed());
         let check = |(key, value): (usize, &String)| {
-            let last = Call { op: Op::Read(value.parse().unwrap_or(i64::MIN)), began, ended };
+            let last = Call { op: Op::Read(value.parse().unwrap_or(i64::MIN)), invoked_at, completed_at };
             let calls = clients.iter().flat_map(|caller| &caller.calls).filter(|(index, _)| *index == key);
             let history: Vec<Call> = calls.map(|(_, call)| *call).chain([last]).collect();
             linearizable::check(0, &history).err().map(|reason| format!("register {key} is not linearizable: {reason}"))
@@ -197,10 +201,10 @@ impl Registers {
 pub struct RegisterClient<'a> {
     registers: &'a Registers,
     rng: Rng,
-    next: i64,
+    last_value: i64,
     reads_from_followers: bool,
     /// The last value observed for each key, used as the expected value in a compare-and-swap.
-    seen: BTreeMap<usize, i64>,
+    last_observed: BTreeMap<usize, i64>,
     calls: Vec<(usize, Call)>,
 }
 
@@ -216,13 +220,13 @@ impl Worker for RegisterClient<'_> {
         self.reads_from_followers.then_some(SET_FOLLOWER_READS)
     }
 
-    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
         let first = self.registers.generation.load(Ordering::Relaxed) * Registers::ACTIVE_KEYS;
         let key = first + self.rng.below(Registers::ACTIVE_KEYS);
-        self.next += 1;
-        let (from, to) = (self.seen.get(&key).copied().unwrap_or(0), self.next);
+        self.last_value += 1;
+        let (from, to) = (self.last_observed.get(&key).copied().unwrap_or(0), self.last_value);
         let write = format!("UPDATE registers SET value = {to} WHERE id = {key}");
-        let began = self.registers.start.elapsed();
+        let invoked_at = self.registers.start.elapsed();
         let (attempted, result) = if self.reads_from_followers || self.rng.chance(40) {
             (None, query_number(client, &format!("SELECT value FROM registers WHERE id = {key}")).map(Op::Read))
         } else if self.rng.chance(40) {
@@ -232,12 +236,14 @@ impl Worker for RegisterClient<'_> {
             (Some(swap), reply.map(|reply| if reply.tag == "UPDATE 0" { Op::Mismatch(from) } else { swap }))
         };
         let call = match &result {
-            Ok(op) => Some(Call { op: *op, began, ended: Some(self.registers.start.elapsed()) }),
-            Err(error) => attempted.filter(|_| is_outcome_unknown(error)).map(|op| Call { op, began, ended: None }),
+            Ok(op) => Some(Call { op: *op, invoked_at, completed_at: Some(self.registers.start.elapsed()) }),
+            Err(error) => {
+                attempted.filter(|_| is_outcome_unknown(error)).map(|op| Call { op, invoked_at, completed_at: None })
+            }
         };
         self.calls.extend(call.map(|call| (key, call)));
         if let Op::Read(value) | Op::Write(value) | Op::Swap { to: value, .. } = result? {
-            self.seen.insert(key, value);
+            self.last_observed.insert(key, value);
         }
         Ok(())
     }
@@ -247,11 +253,11 @@ impl Worker for RegisterClient<'_> {
 /// duplicate row.
 #[derive(Debug)]
 pub struct Inserter {
-    next: i64,
+    last_id: i64,
     /// True if each row gets a ticket number from the table `counter`, whose single row all such clients contend for.
     uses_tickets: bool,
     acknowledged: BTreeSet<i64>,
-    unknown: BTreeSet<i64>,
+    outcome_unknown: BTreeSet<i64>,
 }
 
 impl Inserter {
@@ -262,10 +268,10 @@ impl Inserter {
         rows(client, &format!("CREATE TABLE counter (id int PRIMARY KEY, n bigint NOT NULL) TABLESPACE {site}"));
         rows(client, "INSERT INTO counter VALUES (1, 0)");
         [0, 1, 2].map(|number| Inserter {
-            next: number * STRIDE,
+            last_id: number * IDS_PER_CLIENT,
             uses_tickets: number > 0,
             acknowledged: BTreeSet::new(),
-            unknown: BTreeSet::new(),
+            outcome_unknown: BTreeSet::new(),
         })
     }
 
@@ -275,9 +281,10 @@ impl Inserter {
         let ids = numbers("SELECT id FROM entries ORDER BY id");
         let tickets = numbers("SELECT ticket FROM entries WHERE ticket IS NOT NULL ORDER BY ticket");
         let counter_values = numbers("SELECT n FROM counter");
-        let duplicates = |sorted: &[i64]| sorted.windows(2).filter(|two| two[0] == two[1]).map(|two| two[0]).collect();
+        let duplicates =
+            |sorted: &[i64]| sorted.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect();
         let was_sent = |id: &i64| {
-            inserters.iter().any(|inserter| inserter.acknowledged.contains(id) || inserter.unknown.contains(id))
+            inserters.iter().any(|inserter| inserter.acknowledged.contains(id) || inserter.outcome_unknown.contains(id))
         };
         let acknowledged = inserters.iter().flat_map(|inserter| &inserter.acknowledged).copied();
         let findings: [(&str, Vec<i64>); 5] = [
@@ -298,9 +305,9 @@ impl Inserter {
 }
 
 impl Worker for Inserter {
-    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
-        self.next += 1;
-        let id = self.next;
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
+        self.last_id += 1;
+        let id = self.last_id;
         let committed = if self.uses_tickets {
             client.query("BEGIN")?;
             let ticket = query_number(client, "UPDATE counter SET n = n + 1 WHERE id = 1 RETURNING n")?;
@@ -311,14 +318,14 @@ impl Worker for Inserter {
         };
         match &committed {
             Ok(_) => self.acknowledged.insert(id),
-            Err(error) => is_outcome_unknown(error) && self.unknown.insert(id),
+            Err(error) => is_outcome_unknown(error) && self.outcome_unknown.insert(id),
         };
         committed.map(drop)
     }
 }
 
 impl Worker for Teller {
-    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
         self.transfer(client)
     }
 }
@@ -328,17 +335,17 @@ impl Worker for Teller {
 pub struct BalanceChecker {
     reads_from_followers: bool,
     /// One line for each inconsistent read, in which the sum differed from the expected total.
-    pub torn_reads: Vec<String>,
+    pub inconsistent_reads: Vec<String>,
 }
 
 impl Worker for BalanceChecker {
-    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
         self.reads_from_followers ^= true;
         let setting = if self.reads_from_followers { SET_FOLLOWER_READS } else { "RESET atoll.read_consistency" };
         client.query(setting)?;
         let sum = query_number(client, "SELECT sum(balance) FROM accounts")?;
-        if sum != TOTAL && self.torn_reads.len() < 5 {
-            self.torn_reads.push(format!("read a sum of {sum} instead of {TOTAL} after {setting}"));
+        if sum != TOTAL_BALANCE && self.inconsistent_reads.len() < 5 {
+            self.inconsistent_reads.push(format!("read a sum of {sum} instead of {TOTAL_BALANCE} after {setting}"));
         }
         Ok(())
     }

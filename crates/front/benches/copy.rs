@@ -56,7 +56,7 @@ fn measure(name: &str, format: CopyFormat, types: &[SqlType], line: impl Fn(usiz
 fn main() {
     use SqlType::{Float8, Int4, Int8, Numeric, Text, Timestamp};
     for (format, d) in [(CopyFormat::Text, '\t'), (CopyFormat::Csv, ',')] {
-        let name = |what: &str| format!("{format:?} {what}");
+        let name = |columns: &str| format!("{format:?} {columns}");
         measure(&name("int, int"), format, &[Int4, Int8], |i| format!("{i}{d}{}\n", i * 7));
         measure(&name("int, text, timestamp"), format, &[Int4, Text, Timestamp(None)], |i| {
             format!("{i}{d}user{i}{d}2013-01-{:02} {:02}:00:{:02}\n", i % 28 + 1, i % 24, i % 60)

@@ -9,7 +9,7 @@
 #[path = "../tests/front/fake/mod.rs"]
 mod fake;
 
-use atoll_front::{FrontConfig, Process, always, serve};
+use atoll_front::{FrontConfig, Process, always_available, serve};
 use std::sync::Arc;
 
 struct NoStatus;
@@ -27,7 +27,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let database = Arc::new(fake::FakeDatabase(fake::Fake::new()));
     let config =
         FrontConfig { sql_addr: address.parse()?, http_addrs: vec!["127.0.0.1:0".parse()?], ..FrontConfig::default() };
-    let front = serve(config, always(database), Arc::new(NoStatus)).await?;
+    let front = serve(config, always_available(database), Arc::new(NoStatus)).await?;
     tokio::signal::ctrl_c().await?;
     front.shutdown().await;
     Ok(())

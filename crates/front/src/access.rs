@@ -35,13 +35,13 @@ impl From<Unavailable> for Error {
 pub type Availability = Result<Arc<dyn Database>, Unavailable>;
 
 /// Returns a receiver that always reports `database` as available.
-pub fn always(database: Arc<dyn Database>) -> watch::Receiver<Availability> {
+pub fn always_available(database: Arc<dyn Database>) -> watch::Receiver<Availability> {
     watch::channel(Ok(database)).1
 }
 
 /// Gives the listeners access to the database, waiting for it if necessary.
 #[derive(Clone)]
-pub(crate) struct Access {
+pub(crate) struct DatabaseAccess {
     database: watch::Receiver<Availability>,
     /// See [`crate::FrontConfig::password_pending`].
     password_pending: watch::Receiver<bool>,
@@ -49,7 +49,7 @@ pub(crate) struct Access {
     shutdown: CancellationToken,
 }
 
-impl Access {
+impl DatabaseAccess {
     /// Creates the accessor. Clients wait for the database for at most `wait_timeout`.
     pub(crate) fn new(
         database: watch::Receiver<Availability>,
@@ -57,7 +57,7 @@ impl Access {
         wait_timeout: Duration,
         shutdown: CancellationToken,
     ) -> Self {
-        Access { database, password_pending, wait_timeout, shutdown }
+        DatabaseAccess { database, password_pending, wait_timeout, shutdown }
     }
 
     /// Returns the availability as clients see it. The database is reported as unavailable while the initial password
@@ -74,7 +74,7 @@ impl Access {
     }
 
     /// Returns true if the database is available without waiting.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn is_available(&self) -> bool {
         self.availability().is_ok()
     }
 
@@ -89,13 +89,13 @@ impl Access {
     /// `AdminShutdown` during shutdown, or the reason why the database is unavailable.
     pub(crate) fn check(&self) -> Result<()> {
         if self.shutdown.is_cancelled() {
-            return Err(shutting_down());
+            return Err(shutdown_error());
         }
         self.availability().map(drop).map_err(Error::from)
     }
 
     /// Waits until shutdown starts.
-    pub(crate) async fn until_shutdown(&self) {
+    pub(crate) async fn wait_for_shutdown(&self) {
         self.shutdown.cancelled().await;
     }
 
@@ -105,7 +105,7 @@ impl Access {
     }
 
     /// Waits until a role has a password.
-    pub(crate) async fn until_password(&self) {
+    pub(crate) async fn wait_for_password(&self) {
         let mut database = self.database.clone();
         while !self.has_password() {
             // Poll, because another node may set the password and a starting node has no database yet.
@@ -120,7 +120,7 @@ impl Access {
     /// # Errors
     /// The reason why the database is unavailable, after the timeout or immediately for a long outage. `AdminShutdown`
     /// during shutdown.
-    pub(crate) async fn open(&self) -> Result<Arc<dyn Database>> {
+    pub(crate) async fn wait_for_database(&self) -> Result<Arc<dyn Database>> {
         let (mut database, mut password_pending) = (self.database.clone(), self.password_pending.clone());
         let deadline = Instant::now() + self.wait_timeout;
         loop {
@@ -139,7 +139,7 @@ impl Access {
             };
             tokio::select! {
                 biased;
-                () = self.shutdown.cancelled() => return Err(shutting_down()),
+                () = self.shutdown.cancelled() => return Err(shutdown_error()),
                 changed = timeout_at(deadline, changed) => if !matches!(changed, Ok(true)) { return Err(error) },
             }
         }
@@ -147,6 +147,6 @@ impl Access {
 }
 
 /// Returns the error that clients get at shutdown.
-pub(crate) fn shutting_down() -> Error {
+pub(crate) fn shutdown_error() -> Error {
     Error::new(ErrorKind::AdminShutdown, "terminating connection due to administrator command")
 }

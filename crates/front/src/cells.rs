@@ -106,7 +106,7 @@ pub(crate) enum Column {
 }
 
 /// Returns the common physical type to which an uncommon one is cast.
-fn common(ty: &DataType) -> Option<DataType> {
+fn common_type(ty: &DataType) -> Option<DataType> {
     Some(match ty {
         DataType::Int8 | DataType::UInt8 => DataType::Int16,
         DataType::UInt16 => DataType::Int32,
@@ -173,7 +173,7 @@ impl Column {
                 Column::List(list, Box::new(items))
             }
             other => {
-                let to = common(other)
+                let to = common_type(other)
                     .ok_or_else(|| Error::internal(format!("result column has unsupported Arrow type {other}")))?;
                 let options = CastOptions { safe: false, ..CastOptions::default() };
                 let cast = cast_with_options(array, &to, &options).map_err(|e| cast_error(&e, &to))?;
@@ -249,12 +249,12 @@ impl Column {
 ///
 /// # Errors
 /// The errors of [`Column::new`], or `Internal` if the number of columns differs.
-pub(crate) fn columns_of(batch: &RecordBatch, announced: &[ResultColumn]) -> Result<Vec<Column>> {
-    if batch.num_columns() != announced.len() {
+pub(crate) fn columns_of(batch: &RecordBatch, described: &[ResultColumn]) -> Result<Vec<Column>> {
+    if batch.num_columns() != described.len() {
         return Err(Error::internal(format!(
             "result batch has {} columns, expected {}",
             batch.num_columns(),
-            announced.len()
+            described.len()
         )));
     }
     batch.columns().iter().map(Column::new).collect()
@@ -341,12 +341,12 @@ mod tests {
             (Arc::new(dictionary), "word"),
             (Arc::new(list), "{1,NULL}"),
         ];
-        for (array, want) in arrays {
+        for (array, expected) in arrays {
             let ty = SqlType::of_arrow(array.data_type()).expect("the array has a SQL type");
             let column = Column::new(&array).expect("the array is a valid column");
             let mut text = Vec::new();
             write_text(&ty, column.cell(0), &atoll_model::Zone::UTC, &mut text);
-            assert_eq!(String::from_utf8_lossy(&text), want, "{}", array.data_type());
+            assert_eq!(String::from_utf8_lossy(&text), expected, "{}", array.data_type());
             let mut binary = Vec::new();
             write_binary(&ty, column.cell(0), &mut binary).expect("the type has a binary format");
             assert!(matches!(column.cell(1), Cell::Null), "{}", array.data_type());

@@ -198,7 +198,7 @@ fn write_binary_array(ty: &SqlType, items: List<'_>, out: &mut Vec<u8>) -> Resul
         }
     }
     put_i32(dimensions.len(), out);
-    let nulls_at = out.len();
+    let null_flag_offset = out.len();
     out.extend_from_slice(&0i32.to_be_bytes());
     out.extend_from_slice(&leaf.pg_oid().to_be_bytes());
     for len in &dimensions {
@@ -209,7 +209,7 @@ fn write_binary_array(ty: &SqlType, items: List<'_>, out: &mut Vec<u8>) -> Resul
     if !dimensions.is_empty() {
         write_elements(leaf, items, &dimensions, &mut nulls, out)?;
     }
-    out[nulls_at + 3] = u8::from(nulls);
+    out[null_flag_offset + 3] = u8::from(nulls);
     Ok(())
 }
 
@@ -275,12 +275,12 @@ fn put_i32(n: usize, out: &mut Vec<u8>) {
 
 /// Writes the output of `body`, prefixed with its length.
 fn write_length_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
-    let at = out.len();
+    let length_offset = out.len();
     out.extend_from_slice(&[0; 4]);
     body(out)?;
-    let len = i32::try_from(out.len() - at - 4)
+    let len = i32::try_from(out.len() - length_offset - 4)
         .map_err(|_| Error::new(ErrorKind::ProgramLimit, "value is too large for a protocol message"))?;
-    out[at..at + 4].copy_from_slice(&len.to_be_bytes());
+    out[length_offset..length_offset + 4].copy_from_slice(&len.to_be_bytes());
     Ok(())
 }
 

@@ -18,14 +18,14 @@ mod metrics;
 mod params;
 mod wire;
 
-pub use access::{Availability, Unavailable, always};
+pub use access::{Availability, Unavailable, always_available};
 pub use config::{FrontConfig, Limits, Tls, TlsError};
 pub use http::{Candidate, CorsOrigin, Election, InvalidOrigin, NodeMetrics, Process, TableMetrics};
 pub use metrics::init_metrics;
 #[cfg(feature = "fuzzing")]
 pub use wire::fuzzing;
 
-use access::Access;
+use access::DatabaseAccess;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::scram;
 use listener::ClientListener;
@@ -104,8 +104,12 @@ pub async fn serve(
         None => scram::random().map_err(|e| Error::internal(e.to_string()))?,
     };
     let shutdown = CancellationToken::new();
-    let access =
-        Access::new(database.clone(), config.password_pending.clone(), config.limits.access_timeout, shutdown.clone());
+    let access = DatabaseAccess::new(
+        database.clone(),
+        config.password_pending.clone(),
+        config.limits.access_timeout,
+        shutdown.clone(),
+    );
     let sql_listener = ClientListener::open(config.sql_addr, "SQL", access.clone(), config.has_password)?;
     if config.http_addrs.is_empty() {
         return Err(Error::new(ErrorKind::InvalidParameterValue, "at least one HTTP address is required"));
@@ -126,8 +130,8 @@ pub async fn serve(
             }
         });
     }
-    let no_threads = |e| Error::new(ErrorKind::Io, format!("could not start connection threads: {e}"));
-    let sql = wire::Server::new(&config, secret, access.clone(), shutdown.clone()).map_err(no_threads)?;
+    let thread_error = |e| Error::new(ErrorKind::Io, format!("could not start connection threads: {e}"));
+    let sql = wire::Server::new(&config, secret, access.clone(), shutdown.clone()).map_err(thread_error)?;
     let sql = Arc::new(sql);
     let http = Arc::new(http::Server::new(&config, secret, access, process, metrics, shutdown.clone()));
     tasks.spawn(wire::serve(sql_listener, sql));

@@ -3,7 +3,7 @@
 //! Invariant: the server listens only on loopback until some role has a password, because no remote client could log in
 //! before then. Once it listens on the configured address, it never reverts to loopback.
 
-use crate::access::Access;
+use crate::access::DatabaseAccess;
 use atoll_model::{Error, ErrorKind, Result};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -27,7 +27,7 @@ pub(crate) struct ClientListener {
     address: SocketAddr,
     /// True if the socket listens on `address`, false while loopback is used instead.
     uses_configured_address: bool,
-    access: Access,
+    access: DatabaseAccess,
 }
 
 impl ClientListener {
@@ -39,15 +39,15 @@ impl ClientListener {
     pub(crate) fn open(
         address: SocketAddr,
         protocol: &'static str,
-        access: Access,
-        is_guarded: bool,
+        access: DatabaseAccess,
+        has_initial_password: bool,
     ) -> Result<ClientListener> {
-        let failed =
+        let listen_error =
             |e: io::Error| Error::new(ErrorKind::Io, format!("could not listen on {address} for {protocol}: {e}"));
-        let socket = bind(address).map_err(failed)?;
-        let address = socket.local_addr().map_err(failed)?;
-        if address.ip().to_canonical().is_loopback() || is_guarded || access.has_password() {
-            let listener = Some(socket.listen(BACKLOG).map_err(failed)?);
+        let socket = bind(address).map_err(listen_error)?;
+        let address = socket.local_addr().map_err(listen_error)?;
+        if address.ip().to_canonical().is_loopback() || has_initial_password || access.has_password() {
+            let listener = Some(socket.listen(BACKLOG).map_err(listen_error)?);
             return Ok(ClientListener { protocol, listener, address, uses_configured_address: true, access });
         }
         drop(socket);
@@ -74,12 +74,12 @@ impl ClientListener {
                 match (self.uses_configured_address, has_failed) {
                     (true, _) => std::future::pending().await,
                     (false, true) => tokio::time::sleep(BIND_RETRY_DELAY).await,
-                    (false, false) => self.access.until_password().await,
+                    (false, false) => self.access.wait_for_password().await,
                 }
             };
             tokio::select! {
                 biased;
-                () = self.access.until_shutdown() => return,
+                () = self.access.wait_for_shutdown() => return,
                 () = rebind_due => {}
                 () = accept(self.listener.as_ref(), &mut on_accept) => {}
             }

@@ -68,18 +68,18 @@ impl StatementMetrics {
     }
 
     /// Records a successful statement and its duration.
-    pub(crate) fn statement(&self, kind: StatementKind, elapsed: Duration) {
+    pub(crate) fn record_statement(&self, kind: StatementKind, elapsed: Duration) {
         self.statements[kind as usize].increment(1);
         self.seconds[kind as usize].record(elapsed);
     }
 
     /// Records result rows sent to a client.
-    pub(crate) fn rows(&self, rows: u64) {
+    pub(crate) fn record_rows(&self, rows: u64) {
         self.rows_sent.increment(rows);
     }
 
     /// Records a failed statement or connection.
-    pub(crate) fn error(&self, error: &Error) {
+    pub(crate) fn record_error(&self, error: &Error) {
         counter!("atoll_errors_total", "sqlstate" => error.kind().sqlstate()).increment(1);
     }
 }
@@ -127,13 +127,13 @@ pub(crate) fn install() -> Option<PrometheusHandle> {
                 .and_then(PrometheusBuilder::install_recorder)
                 .inspect_err(|error| tracing::warn!(%error, "could not install the metrics recorder"))
                 .ok()?;
-            describe();
+            describe_metrics();
             Some(handle)
         })
         .clone()
 }
 
-fn describe() {
+fn describe_metrics() {
     describe_counter!("atoll_statements_total", "Successful statements, by kind");
     describe_histogram!("atoll_statement_seconds", Unit::Seconds, "Time from a statement's arrival to its last row");
     describe_counter!("atoll_rows_sent_total", "Result rows sent to clients");

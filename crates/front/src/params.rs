@@ -31,10 +31,10 @@ pub(crate) fn is_unsupported_oid(oid: u32) -> bool {
     !matches!(oid, 0 | 142 | 705) && declared_type(oid).is_none()
 }
 
-/// The scale used to decode a `numeric` that has no declared scale.
+/// The scale used to decode a `decode_numeric` that has no declared scale.
 #[derive(Clone, Copy)]
 enum Scale {
-    /// The scale that an unconstrained `numeric` column stores.
+    /// The scale that an unconstrained `decode_numeric` column stores.
     Stored,
     /// The scale needed to preserve all digits.
     Exact,
@@ -48,7 +48,7 @@ pub(crate) fn decode_parameter(ty: &SqlType, format: Format, bytes: Option<&[u8]
     let Some(bytes) = bytes else { return Ok(Value::Null) };
     match format {
         Format::Text => text::parse_parameter(ty, utf8(bytes)?, zone),
-        Format::Binary => binary(ty, bytes, Scale::Exact),
+        Format::Binary => decode_binary(ty, bytes, Scale::Exact),
     }
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn decode(ty: &SqlType, format: Format, bytes: Option<&[u8]>, zone: &
     let Some(bytes) = bytes else { return Ok(Value::Null) };
     match format {
         Format::Text => text::parse_in(ty, utf8(bytes)?, zone),
-        Format::Binary => binary(ty, bytes, Scale::Stored),
+        Format::Binary => decode_binary(ty, bytes, Scale::Stored),
     }
 }
 
@@ -79,55 +79,55 @@ fn invalid_binary(ty: &SqlType) -> Error {
     Error::new(ErrorKind::InvalidBinary, format!("incorrect binary data format for type {ty}"))
 }
 
-fn fixed<const N: usize>(ty: &SqlType, bytes: &[u8]) -> Result<[u8; N]> {
+fn fixed_bytes<const N: usize>(ty: &SqlType, bytes: &[u8]) -> Result<[u8; N]> {
     bytes.try_into().map_err(|_| invalid_binary(ty))
 }
 
 /// Decodes an integer of any width. Drivers send `oid` as four bytes, and may infer a narrower type than the
 /// statement's.
-fn integer(ty: &SqlType, bytes: &[u8]) -> Result<i64> {
+fn decode_integer(ty: &SqlType, bytes: &[u8]) -> Result<i64> {
     Ok(match bytes.len() {
-        2 => i64::from(i16::from_be_bytes(fixed(ty, bytes)?)),
-        4 => i64::from(i32::from_be_bytes(fixed(ty, bytes)?)),
-        8 => i64::from_be_bytes(fixed(ty, bytes)?),
+        2 => i64::from(i16::from_be_bytes(fixed_bytes(ty, bytes)?)),
+        4 => i64::from(i32::from_be_bytes(fixed_bytes(ty, bytes)?)),
+        8 => i64::from_be_bytes(fixed_bytes(ty, bytes)?),
         _ => return Err(invalid_binary(ty)),
     })
 }
 
-fn binary(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
+fn decode_binary(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
     let out_of_range = |_| Error::new(ErrorKind::NumericOutOfRange, format!("{ty} out of range"));
-    let datetime = || Error::new(ErrorKind::DatetimeOverflow, format!("{ty} out of range"));
+    let datetime_out_of_range = || Error::new(ErrorKind::DatetimeOverflow, format!("{ty} out of range"));
     Ok(match ty {
-        SqlType::Bool => Value::Bool(fixed::<1>(ty, bytes)?[0] != 0),
-        SqlType::Int2 => Value::Int2(i16::try_from(integer(ty, bytes)?).map_err(out_of_range)?),
-        SqlType::Int4 => Value::Int4(i32::try_from(integer(ty, bytes)?).map_err(out_of_range)?),
-        SqlType::Int8 => Value::Int8(integer(ty, bytes)?),
-        SqlType::Float4 => Value::Float4(f32::from_be_bytes(fixed(ty, bytes)?)),
-        SqlType::Float8 if bytes.len() == 4 => Value::Float8(f64::from(f32::from_be_bytes(fixed(ty, bytes)?))),
-        SqlType::Float8 => Value::Float8(f64::from_be_bytes(fixed(ty, bytes)?)),
+        SqlType::Bool => Value::Bool(fixed_bytes::<1>(ty, bytes)?[0] != 0),
+        SqlType::Int2 => Value::Int2(i16::try_from(decode_integer(ty, bytes)?).map_err(out_of_range)?),
+        SqlType::Int4 => Value::Int4(i32::try_from(decode_integer(ty, bytes)?).map_err(out_of_range)?),
+        SqlType::Int8 => Value::Int8(decode_integer(ty, bytes)?),
+        SqlType::Float4 => Value::Float4(f32::from_be_bytes(fixed_bytes(ty, bytes)?)),
+        SqlType::Float8 if bytes.len() == 4 => Value::Float8(f64::from(f32::from_be_bytes(fixed_bytes(ty, bytes)?))),
+        SqlType::Float8 => Value::Float8(f64::from_be_bytes(fixed_bytes(ty, bytes)?)),
         SqlType::Numeric(limits) => {
-            let (unscaled, scale) = numeric(ty, bytes, *limits, scale)?;
+            let (unscaled, scale) = decode_numeric(ty, bytes, *limits, scale)?;
             Value::Numeric(unscaled, scale)
         }
         SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json => text::parse(ty, utf8(bytes)?)?,
         SqlType::Bytea => Value::Bytea(bytes.to_vec()),
         SqlType::Date => {
-            let days = i32::from_be_bytes(fixed(ty, bytes)?);
+            let days = i32::from_be_bytes(fixed_bytes(ty, bytes)?);
             // The range check also rejects the two extreme values, which are PostgreSQL's infinities.
             let days = days.checked_add(PG_EPOCH_DAYS).filter(|days| text::DATES.contains(&i64::from(*days)));
-            Value::Date(days.ok_or_else(datetime)?)
+            Value::Date(days.ok_or_else(datetime_out_of_range)?)
         }
         SqlType::Time(_) => {
-            let micros = i64::from_be_bytes(fixed(ty, bytes)?);
+            let micros = i64::from_be_bytes(fixed_bytes(ty, bytes)?);
             if !(0..=86_400_000_000).contains(&micros) {
-                return Err(datetime());
+                return Err(datetime_out_of_range());
             }
             Value::Time(micros)
         }
         SqlType::Timestamp(_) | SqlType::TimestampTz(_) => {
-            let micros = i64::from_be_bytes(fixed(ty, bytes)?);
+            let micros = i64::from_be_bytes(fixed_bytes(ty, bytes)?);
             let micros = micros.checked_add(PG_EPOCH_MICROS).filter(|micros| text::TIMESTAMPS.contains(micros));
-            let micros = micros.ok_or_else(datetime)?;
+            let micros = micros.ok_or_else(datetime_out_of_range)?;
             if matches!(ty, SqlType::Timestamp(_)) { Value::Timestamp(micros) } else { Value::TimestampTz(micros) }
         }
         SqlType::Interval => {
@@ -136,21 +136,21 @@ fn binary(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
                 return Err(invalid_binary(ty));
             };
             let interval = Interval {
-                micros: i64::from_be_bytes(fixed(ty, micros)?),
-                days: i32::from_be_bytes(fixed(ty, days)?),
-                months: i32::from_be_bytes(fixed(ty, months)?),
+                micros: i64::from_be_bytes(fixed_bytes(ty, micros)?),
+                days: i32::from_be_bytes(fixed_bytes(ty, days)?),
+                months: i32::from_be_bytes(fixed_bytes(ty, months)?),
             };
             let mut out = Vec::new();
             text::write_interval(interval, &mut out);
             Value::Text(utf8(&out)?.to_string())
         }
-        SqlType::Uuid => Value::Text(text::uuid_text(fixed(ty, bytes)?)),
+        SqlType::Uuid => Value::Text(text::uuid_text(fixed_bytes(ty, bytes)?)),
         SqlType::Inet => Value::Text(Inet::from_bytes(bytes).ok_or_else(|| invalid_binary(ty))?.to_string()),
         SqlType::Jsonb => match bytes.split_first() {
             Some((1, body)) => text::parse(ty, utf8(body)?)?,
             _ => return Err(invalid_binary(ty)),
         },
-        SqlType::Array(_) => array(ty, bytes, scale)?,
+        SqlType::Array(_) => decode_array(ty, bytes, scale)?,
     })
 }
 
@@ -167,20 +167,20 @@ impl<'a> Fields<'a> {
         Ok(head)
     }
     fn i16(&mut self) -> Result<i16> {
-        Ok(i16::from_be_bytes(fixed(self.ty, self.take(2)?)?))
+        Ok(i16::from_be_bytes(fixed_bytes(self.ty, self.take(2)?)?))
     }
     fn i32(&mut self) -> Result<i32> {
-        Ok(i32::from_be_bytes(fixed(self.ty, self.take(4)?)?))
+        Ok(i32::from_be_bytes(fixed_bytes(self.ty, self.take(4)?)?))
     }
 }
 
-/// Decodes a binary `numeric` from base-10000 digits to the scale of the type.
-fn numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -> Result<(i128, i8)> {
+/// Decodes a binary `decode_numeric` from base-10000 digits to the scale of the type.
+fn decode_numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -> Result<(i128, i8)> {
     let mut fields = Fields { ty, rest: bytes };
     let digits = usize::try_from(fields.i16()?).map_err(|_| invalid_binary(ty))?;
     let weight = i32::from(fields.i16()?);
     let sign = fields.i16()?;
-    let _shown = fields.i16()?;
+    let _display_scale = fields.i16()?;
     match sign {
         0 | 0x4000 => {}
         // NaN, +Infinity, -Infinity.
@@ -212,7 +212,7 @@ fn numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -
     }
 }
 
-fn array(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
+fn decode_array(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
     let mut fields = Fields { ty, rest: bytes };
     let dimensions =
         usize::try_from(fields.i32()?).ok().filter(|n| *n <= MAX_DIMENSIONS).ok_or_else(|| invalid_binary(ty))?;
@@ -223,11 +223,12 @@ fn array(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
         shape.push(usize::try_from(fields.i32()?).map_err(|_| invalid_binary(ty))?);
         let _lower_bound = fields.i32()?;
     }
-    let value = if shape.is_empty() { Value::Array(Vec::new()) } else { elements(ty, &shape, &mut fields, scale)? };
+    let value =
+        if shape.is_empty() { Value::Array(Vec::new()) } else { decode_elements(ty, &shape, &mut fields, scale)? };
     if fields.rest.is_empty() { Ok(value) } else { Err(invalid_binary(ty)) }
 }
 
-fn elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>, scale: Scale) -> Result<Value> {
+fn decode_elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>, scale: Scale) -> Result<Value> {
     let (SqlType::Array(item), Some((&len, inner))) = (ty, shape.split_first()) else { return Err(invalid_binary(ty)) };
     // Each element takes at least four bytes. An empty inner dimension would evade that bound, so it is rejected.
     if inner.is_empty() && len > fields.rest.len() / 4 || inner.contains(&0) {
@@ -239,10 +240,10 @@ fn elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>, scale: Scale
         let value = if inner.is_empty() {
             match fields.i32()? {
                 -1 => Value::Null,
-                n => binary(item, fields.take(usize::try_from(n).map_err(|_| invalid_binary(ty))?)?, scale)?,
+                n => decode_binary(item, fields.take(usize::try_from(n).map_err(|_| invalid_binary(ty))?)?, scale)?,
             }
         } else {
-            elements(item, inner, fields, scale)?
+            decode_elements(item, inner, fields, scale)?
         };
         values.push(budget.admit(value)?);
     }
@@ -330,19 +331,19 @@ mod tests {
     /// The expected bytes come from PostgreSQL 15's `numeric_send`.
     #[test]
     fn encodes_numeric_as_base_10000_digits() {
-        for (literal, want) in [
+        for (literal, expected) in [
             ("12345.678", "0003000100000003000109291a7c"),
             ("0.0001", "0001ffff000000040001"),
             ("-10000", "000100014000000000 01"),
             ("0", "0000000000000000"),
         ] {
-            let want = want.replace(' ', "");
+            let expected = expected.replace(' ', "");
             let scale = literal.split_once('.').map_or(0, |(_, f)| f.len() as i8);
             let (v, s) = text::parse_numeric(literal, Some((38, scale))).expect("valid numeric literal");
             let mut out = Vec::new();
             write_binary(&SqlType::Numeric(Some((38, scale))), Cell::Numeric(v, s), &mut out).expect("encodes");
             let hex: String = out.iter().map(|b| format!("{b:02x}")).collect();
-            assert_eq!(hex, want, "{literal}");
+            assert_eq!(hex, expected, "{literal}");
         }
     }
 }

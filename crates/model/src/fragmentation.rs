@@ -123,7 +123,7 @@ impl Table {
             Fragmentation::None => RowPlacement::Fragment(0),
             Fragmentation::Derived { direct: false, .. } => RowPlacement::WithParent,
             _ => {
-                let key: Vec<&Value> = self.placing_positions().into_iter().map(|p| &row[p]).collect();
+                let key: Vec<&Value> = self.placement_positions().into_iter().map(|p| &row[p]).collect();
                 self.place_key(&key).map_or(RowPlacement::Nowhere, RowPlacement::Fragment)
             }
         }
@@ -142,7 +142,7 @@ impl Table {
 
     /// Returns the positions of the columns that determine a row's fragment: the fragmentation key, followed by the
     /// table's key if any key is salted.
-    pub fn placing_positions(&self) -> Vec<usize> {
+    pub fn placement_positions(&self) -> Vec<usize> {
         let mut positions = self.fragmentation_positions();
         if self.fragments.are_salted() {
             positions.extend(self.key_positions());
@@ -150,7 +150,7 @@ impl Table {
         positions
     }
 
-    /// Returns the fragment for the values at [`Table::placing_positions`]. Returns `None` if no fragment accepts them,
+    /// Returns the fragment for the values at [`Table::placement_positions`]. Returns `None` if no fragment accepts them,
     /// or if the fragment depends on the parent row.
     pub fn place_key(&self, values: &[&Value]) -> Option<usize> {
         let width = if self.fragments.are_salted() { self.fragmentation_positions().len() } else { values.len() };
@@ -183,27 +183,27 @@ impl Table {
             };
         }
         if let Some(keys) = keys {
-            let mut kept: Vec<usize> = keys.iter().filter_map(|k| self.fragments.find(k, &[])).collect();
+            let mut positions: Vec<usize> = keys.iter().filter_map(|k| self.fragments.find(k, &[])).collect();
             if self.fragments.are_salted() {
-                let only = |c: &ColumnId| {
+                let single_value = |c: &ColumnId| {
                     domain(*c).find_map(|d| match d {
                         Domain::Values(vs) if vs.len() == 1 => vs.first(),
                         _ => None,
                     })
                 };
-                match self.key.iter().map(only).collect::<Option<Vec<&Value>>>() {
-                    Some(row_key) => kept.extend(keys.iter().filter_map(|k| self.fragments.find(k, &row_key))),
-                    None => kept.extend(keys.iter().flat_map(|k| self.fragments.buckets_of(k))),
+                match self.key.iter().map(single_value).collect::<Option<Vec<&Value>>>() {
+                    Some(row_key) => positions.extend(keys.iter().filter_map(|k| self.fragments.find(k, &row_key))),
+                    None => positions.extend(keys.iter().flat_map(|k| self.fragments.buckets_of(k))),
                 }
             }
-            kept.sort_unstable();
-            kept.dedup();
-            return kept;
+            positions.sort_unstable();
+            positions.dedup();
+            return positions;
         }
         // Otherwise, prune list and range fragments by the first column only.
         let Some(first) = columns.first() else { return all.collect() };
-        all.filter(|at| {
-            domain(*first).all(|d| match (&self.fragments[*at].bounds, d) {
+        all.filter(|position| {
+            domain(*first).all(|d| match (&self.fragments[*position].bounds, d) {
                 (FragmentBounds::Bucket { key, .. }, d) => key.first().is_none_or(|v| d.contains(v)),
                 (FragmentBounds::List(values), d) => values.iter().any(|v| d.contains(v)),
                 (FragmentBounds::Range { from, to }, Domain::Range(lo, hi)) => {
@@ -245,13 +245,13 @@ impl Domain {
 /// Compares a key with a range bound, column by column. A key that is a prefix of the bound compares equal.
 fn compare_bound(key: &[&Value], bound: &[RangeBound]) -> Ordering {
     for (k, b) in key.iter().zip(bound) {
-        let order = match b {
+        let ordering = match b {
             RangeBound::Min => Ordering::Greater,
             RangeBound::Max => Ordering::Less,
             RangeBound::Value(v) => k.compare(v).unwrap_or(Ordering::Equal),
         };
-        if order != Ordering::Equal {
-            return order;
+        if ordering != Ordering::Equal {
+            return ordering;
         }
     }
     Ordering::Equal
@@ -260,14 +260,14 @@ fn compare_bound(key: &[&Value], bound: &[RangeBound]) -> Ordering {
 /// Compares two range bounds.
 pub fn compare_bounds(a: &[RangeBound], b: &[RangeBound]) -> Ordering {
     for (a, b) in a.iter().zip(b) {
-        let order = match (a, b) {
+        let ordering = match (a, b) {
             (RangeBound::Min, RangeBound::Min) | (RangeBound::Max, RangeBound::Max) => Ordering::Equal,
             (RangeBound::Min, _) | (_, RangeBound::Max) => Ordering::Less,
             (RangeBound::Max, _) | (_, RangeBound::Min) => Ordering::Greater,
             (RangeBound::Value(a), RangeBound::Value(b)) => a.compare(b).unwrap_or(Ordering::Equal),
         };
-        if order != Ordering::Equal {
-            return order;
+        if ordering != Ordering::Equal {
+            return ordering;
         }
     }
     Ordering::Equal

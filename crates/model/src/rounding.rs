@@ -15,17 +15,17 @@ const POSTGRES_EPOCH: i64 = 946_684_800_000_000;
 /// # Errors
 /// `DatetimeOverflow` if rounding up exceeds the maximum timestamp.
 pub fn round_timestamp(micros: i64, digits: Option<u8>) -> Result<i64> {
-    let Some(unit) = unit(digits) else { return Ok(micros) };
+    let Some(unit) = rounding_unit(digits) else { return Ok(micros) };
     let from_epoch = i128::from(micros) - i128::from(POSTGRES_EPOCH);
-    i64::try_from(nearest(from_epoch, unit.into()) + i128::from(POSTGRES_EPOCH))
+    i64::try_from(round_to_multiple(from_epoch, unit.into()) + i128::from(POSTGRES_EPOCH))
         .map_err(|_| Error::new(ErrorKind::DatetimeOverflow, "timestamp out of range"))
 }
 
 /// Rounds a time of day (microseconds since midnight) to `digits` fractional digits. The result is at most 24:00:00.
 pub fn round_time(micros: i64, digits: Option<u8>) -> i64 {
-    let Some(unit) = unit(digits) else { return micros };
+    let Some(unit) = rounding_unit(digits) else { return micros };
     // A time is at most one day, so the conversion cannot overflow.
-    nearest(micros.into(), unit.into()).try_into().unwrap_or(micros)
+    round_to_multiple(micros.into(), unit.into()).try_into().unwrap_or(micros)
 }
 
 /// Rounds a time or timestamp, or an array of them, to the precision of `ty`. Other values are returned unchanged.
@@ -45,12 +45,12 @@ pub fn round_seconds(ty: &SqlType, value: Value) -> Result<Value> {
 }
 
 /// Returns the rounding unit in microseconds, or `None` if no rounding is needed.
-fn unit(digits: Option<u8>) -> Option<i64> {
+fn rounding_unit(digits: Option<u8>) -> Option<i64> {
     digits.filter(|d| *d < MAX_SECOND_DIGITS).map(|d| 10i64.pow(u32::from(MAX_SECOND_DIGITS - d)))
 }
 
 /// Rounds to the nearest multiple of `unit`, with ties away from zero.
-fn nearest(micros: i128, unit: i128) -> i128 {
+fn round_to_multiple(micros: i128, unit: i128) -> i128 {
     (micros + micros.signum() * (unit / 2)) / unit * unit
 }
 
@@ -62,7 +62,7 @@ mod tests {
     /// The expected values come from PostgreSQL 15.
     #[test]
     fn timestamps_round_as_in_postgresql() -> Result<()> {
-        for (text, digits, want) in [
+        for (text, digits, expected) in [
             ("2024-01-01 00:00:00.5", 0, "2024-01-01 00:00:01"),
             ("2024-01-01 00:00:00.499999", 0, "2024-01-01 00:00:00"),
             ("2024-12-31 23:59:59.9995", 3, "2025-01-01 00:00:00"),
@@ -77,7 +77,7 @@ mod tests {
         ] {
             let ty = SqlType::Timestamp(Some(digits));
             let rounded = text::parse(&ty, text)?;
-            assert_eq!(text::to_text(&ty, &rounded), want, "{text} in {digits} digits");
+            assert_eq!(text::to_text(&ty, &rounded), expected, "{text} in {digits} digits");
             assert_eq!(round_seconds(&ty, rounded.clone())?, rounded);
         }
         Ok(())

@@ -196,20 +196,20 @@ impl SqlType {
 
     /// Returns the type of a parameter that is compared with a value of this type. It has no modifiers, so the search
     /// value is neither rounded nor truncated.
-    pub fn of_parameter(&self) -> SqlType {
+    pub fn parameter_type(&self) -> SqlType {
         match self {
             SqlType::Numeric(_) => SqlType::Numeric(None),
             SqlType::Varchar(_) | SqlType::Char(_) => SqlType::Text,
-            SqlType::Array(item) => SqlType::Array(Box::new(item.of_parameter())),
+            SqlType::Array(item) => SqlType::Array(Box::new(item.parameter_type())),
             other => other.without_second_digits(),
         }
     }
 
     /// Returns true if both types have the same set of values, as `timestamp(6)` and `timestamp` do.
-    pub fn has_values_of(&self, other: &SqlType) -> bool {
+    pub fn has_same_values_as(&self, other: &SqlType) -> bool {
         let digits = |ty: &SqlType| ty.second_digits().unwrap_or(MAX_SECOND_DIGITS);
         match (self, other) {
-            (SqlType::Array(a), SqlType::Array(b)) => a.has_values_of(b),
+            (SqlType::Array(a), SqlType::Array(b)) => a.has_same_values_as(b),
             _ => digits(self) == digits(other) && self.without_second_digits() == other.without_second_digits(),
         }
     }
@@ -414,13 +414,13 @@ mod tests {
 
     #[test]
     fn maximum_precision_equals_unspecified_precision() {
-        assert!(SqlType::Time(Some(6)).has_values_of(&SqlType::Time(None)));
-        assert!(!SqlType::Time(Some(5)).has_values_of(&SqlType::Time(None)));
-        assert!(!SqlType::Timestamp(Some(3)).has_values_of(&SqlType::TimestampTz(Some(3))));
-        assert!(SqlType::Text.has_values_of(&SqlType::Text));
-        assert!(!SqlType::Varchar(Some(3)).has_values_of(&SqlType::Varchar(Some(4))));
-        let of = |ty: SqlType| SqlType::Array(Box::new(ty));
-        assert!(of(SqlType::Timestamp(None)).has_values_of(&of(SqlType::Timestamp(Some(6)))));
-        assert!(!of(SqlType::Timestamp(None)).has_values_of(&of(SqlType::Timestamp(Some(2)))));
+        assert!(SqlType::Time(Some(6)).has_same_values_as(&SqlType::Time(None)));
+        assert!(!SqlType::Time(Some(5)).has_same_values_as(&SqlType::Time(None)));
+        assert!(!SqlType::Timestamp(Some(3)).has_same_values_as(&SqlType::TimestampTz(Some(3))));
+        assert!(SqlType::Text.has_same_values_as(&SqlType::Text));
+        assert!(!SqlType::Varchar(Some(3)).has_same_values_as(&SqlType::Varchar(Some(4))));
+        let array_of = |ty: SqlType| SqlType::Array(Box::new(ty));
+        assert!(array_of(SqlType::Timestamp(None)).has_same_values_as(&array_of(SqlType::Timestamp(Some(6)))));
+        assert!(!array_of(SqlType::Timestamp(None)).has_same_values_as(&array_of(SqlType::Timestamp(Some(2)))));
     }
 }

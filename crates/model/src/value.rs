@@ -99,7 +99,7 @@ impl Value {
                 for (x, y) in a.iter().zip(b) {
                     match x.compare(y)? {
                         Ordering::Equal => {}
-                        order => return Some(order),
+                        ordering => return Some(ordering),
                     }
                 }
                 a.len().cmp(&b.len())

@@ -61,7 +61,7 @@ impl Zone {
     /// UTC with the ISO date style.
     pub const UTC: Zone = Zone { rules: None, dates: DateStyle { form: DateForm::Iso, order: DateOrder::Mdy } };
 
-    fn of(name: impl Into<String>, zone: TimeZone) -> Self {
+    fn new(name: impl Into<String>, zone: TimeZone) -> Self {
         Zone { rules: Some(Arc::new(Rules { name: name.into(), zone })), dates: DateStyle::default() }
     }
 
@@ -80,43 +80,45 @@ impl Zone {
     ///
     /// # Errors
     /// 22023.
-    pub fn setting(text: &str) -> Result<Zone> {
+    pub fn parse_setting(text: &str) -> Result<Zone> {
         match text.parse::<f64>() {
             Ok(hours) if hours.abs() <= MAX_HOURS => {
                 let seconds = (hours * 3600.0).round() as i64;
                 let (east, west) = (offset_text(seconds), offset_text(-seconds));
-                Ok(Zone::of(format!("<{east}>{west}"), fixed(seconds).ok_or_else(|| unknown(text))?))
+                Ok(Zone::new(format!("<{east}>{west}"), fixed(seconds).ok_or_else(|| unknown_zone_error(text))?))
             }
-            _ => Zone::database(text),
+            _ => Zone::lookup(text),
         }
     }
 
-    /// Parses the operand of `AT TIME ZONE`: an abbreviation, or a name as in [`Zone::setting`]. Offsets follow POSIX,
+    /// Parses the operand of `AT TIME ZONE`: an abbreviation, or a name as in [`Zone::parse_setting`]. Offsets follow POSIX,
     /// so `+02` is west of Greenwich.
     ///
     /// # Errors
     /// 22023.
     pub fn named(text: &str) -> Result<Zone> {
-        let wanted = text.trim();
+        let trimmed = text.trim();
         let abbreviation_offset = ABBREVIATIONS.split(' ').find_map(|entry| {
             let (name, offset) = entry.split_at(entry.find(['+', '-'])?);
-            if name.eq_ignore_ascii_case(wanted) { seconds(offset) } else { None }
+            if name.eq_ignore_ascii_case(trimmed) { seconds(offset) } else { None }
         });
         match abbreviation_offset {
             Some(0) => Ok(Zone::UTC),
-            Some(seconds) => Ok(Zone::of(wanted.to_ascii_uppercase(), fixed(seconds).ok_or_else(|| unknown(text))?)),
-            None => Zone::database(text),
+            Some(seconds) => {
+                Ok(Zone::new(trimmed.to_ascii_uppercase(), fixed(seconds).ok_or_else(|| unknown_zone_error(text))?))
+            }
+            None => Zone::lookup(text),
         }
     }
 
-    fn database(text: &str) -> Result<Zone> {
+    fn lookup(text: &str) -> Result<Zone> {
         let name = text;
         if name.eq_ignore_ascii_case("utc") {
             return Ok(Zone::UTC);
         }
         if name.starts_with(['+', '-']) {
             let zone = seconds(name).and_then(|west| fixed(-west));
-            return zone.map(|zone| Zone::of(name, zone)).ok_or_else(|| unknown(text));
+            return zone.map(|zone| Zone::new(name, zone)).ok_or_else(|| unknown_zone_error(text));
         }
         // Handle the names generated for numeric offsets, such as `<+05:30>-05:30`. POSIX does not allow a colon inside
         // the brackets.
@@ -124,15 +126,15 @@ impl Zone {
         if let Some(zone) =
             offset.filter(|west| west.starts_with(['+', '-'])).and_then(seconds).and_then(|west| fixed(-west))
         {
-            return Ok(Zone::of(name, zone));
+            return Ok(Zone::new(name, zone));
         }
         if let Ok(zone) = TimeZone::get(name) {
             let name = zone.iana_name().unwrap_or(name).to_owned();
-            return Ok(Zone::of(name, zone));
+            return Ok(Zone::new(name, zone));
         }
         // A POSIX zone needs a digit. Anything else is an unknown name.
         let posix = if name.contains(|c: char| c.is_ascii_digit()) { TimeZone::posix(name).ok() } else { None };
-        posix.map(|zone| Zone::of(name, zone)).ok_or_else(|| unknown(text))
+        posix.map(|zone| Zone::new(name, zone)).ok_or_else(|| unknown_zone_error(text))
     }
 
     /// Returns the zone's name, as displayed by SHOW.
@@ -159,10 +161,10 @@ impl Zone {
     /// an ambiguous time resolves to the later instant.
     pub fn to_instant(&self, local: i64) -> i64 {
         let Some(rules) = &self.rules else { return local };
-        let shown = Offset::UTC.to_datetime(timestamp(local));
+        let civil_time = Offset::UTC.to_datetime(timestamp(local));
         let (AmbiguousOffset::Unambiguous { offset }
         | AmbiguousOffset::Gap { before: offset, .. }
-        | AmbiguousOffset::Fold { after: offset, .. }) = rules.zone.to_ambiguous_timestamp(shown).offset();
+        | AmbiguousOffset::Fold { after: offset, .. }) = rules.zone.to_ambiguous_timestamp(civil_time).offset();
         local.saturating_sub(i64::from(offset.seconds()) * SECOND)
     }
 
@@ -175,9 +177,9 @@ impl Zone {
     }
 }
 
-fn unknown(text: &str) -> Error {
-    let shown = crate::text::excerpt(text);
-    Error::new(ErrorKind::InvalidParameterValue, format!("time zone \"{shown}\" not recognized"))
+fn unknown_zone_error(text: &str) -> Error {
+    let excerpt = crate::text::excerpt(text);
+    Error::new(ErrorKind::InvalidParameterValue, format!("time zone \"{excerpt}\" not recognized"))
 }
 
 fn fixed(seconds: i64) -> Option<TimeZone> {
@@ -188,9 +190,9 @@ fn fixed(seconds: i64) -> Option<TimeZone> {
 /// cycles.
 fn timestamp(micros: i64) -> Timestamp {
     let second = micros.div_euclid(SECOND);
-    let beyond = second - Timestamp::MAX.as_second();
-    let second = if beyond > 0 {
-        second - (beyond + GREGORIAN_CYCLE_SECONDS - 1) / GREGORIAN_CYCLE_SECONDS * GREGORIAN_CYCLE_SECONDS
+    let excess = second - Timestamp::MAX.as_second();
+    let second = if excess > 0 {
+        second - (excess + GREGORIAN_CYCLE_SECONDS - 1) / GREGORIAN_CYCLE_SECONDS * GREGORIAN_CYCLE_SECONDS
     } else {
         second
     };
@@ -237,9 +239,9 @@ mod tests {
     /// The expected values come from PostgreSQL 15.
     #[test]
     fn handles_daylight_saving_transitions() -> Result<()> {
-        let berlin = Zone::setting("europe/berlin")?;
+        let berlin = Zone::parse_setting("europe/berlin")?;
         assert_eq!(berlin.name(), "Europe/Berlin");
-        for (text, want) in [
+        for (text, expected) in [
             ("2026-07-01 12:00", "2026-07-01 12:00:00+02"),
             ("2026-03-29 02:30", "2026-03-29 03:30:00+02"),
             ("2026-10-25 02:30", "2026-10-25 02:30:00+01"),
@@ -252,7 +254,7 @@ mod tests {
         ] {
             let mut out = vec![];
             write_timestamptz(parse_timestamptz(text, &berlin)?, &berlin, &mut out);
-            assert_eq!(String::from_utf8_lossy(&out), want, "{text}");
+            assert_eq!(String::from_utf8_lossy(&out), expected, "{text}");
         }
         Ok(())
     }
@@ -272,11 +274,11 @@ mod tests {
             ("<+03>-3", "<+03>-3", 10_800),
             ("utc", "UTC", 0),
         ] {
-            let zone = Zone::setting(text)?;
+            let zone = Zone::parse_setting(text)?;
             assert_eq!((zone.name(), zone.offset(noon)), (name, offset), "{text}");
         }
         for text in ["PST", "z", "local", "Nix/Da", "", "+", "+1:2:3:4", "+99"] {
-            let kind = Zone::setting(text).map_err(|e| e.kind());
+            let kind = Zone::parse_setting(text).map_err(|e| e.kind());
             assert_eq!(kind, Err(ErrorKind::InvalidParameterValue), "{text}");
         }
         assert_eq!(Zone::named("cest")?.offset(noon), 7200);

@@ -26,19 +26,19 @@ fn document_lists_every_error_kind() -> TestResult {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/errors.md");
     let text = fs::read_to_string(path)?;
     let (before, rest) = text.split_once(BEGIN).ok_or("the table's start marker is missing")?;
-    let (found, after) = rest.split_once(END).ok_or("the table's end marker is missing")?;
-    let wanted = table()?;
+    let (actual, after) = rest.split_once(END).ok_or("the table's end marker is missing")?;
+    let expected = table()?;
     if env::var_os("ATOLL_BLESS").is_some() {
-        fs::write(path, format!("{before}{BEGIN}{wanted}{END}{after}"))?;
+        fs::write(path, format!("{before}{BEGIN}{expected}{END}{after}"))?;
         return Ok(());
     }
-    for (found, wanted) in found.lines().zip(wanted.lines()) {
+    for (actual, expected) in actual.lines().zip(expected.lines()) {
         assert_eq!(
-            found, wanted,
+            actual, expected,
             "regenerate the table with ATOLL_BLESS=1 cargo test -p atoll-model --test errors_document"
         );
     }
-    assert_eq!(found.lines().count(), wanted.lines().count());
+    assert_eq!(actual.lines().count(), expected.lines().count());
     Ok(())
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct Admission {
     permits: Arc<Semaphore>,
     /// Total number of permits, including those in use. Zero while there are no external databases.
     size: AtomicUsize,
-    resizing: Mutex<()>,
+    resize_lock: Mutex<()>,
 }
 
 /// A transaction's permit, released on drop. `None` if the transaction proceeded without one.
@@ -40,7 +40,7 @@ pub(crate) type AdmissionPermit = Option<OwnedSemaphorePermit>;
 
 impl Default for Admission {
     fn default() -> Self {
-        Admission { permits: Arc::new(Semaphore::new(0)), size: AtomicUsize::new(0), resizing: Mutex::default() }
+        Admission { permits: Arc::new(Semaphore::new(0)), size: AtomicUsize::new(0), resize_lock: Mutex::default() }
     }
 }
 
@@ -54,7 +54,7 @@ impl Admission {
         let Some(new) = sites.filter_map(|site| site.capacity()).map(|capacity| permit_count(&capacity)).min() else {
             return;
         };
-        let _guard = self.resizing.lock();
+        let _guard = self.resize_lock.lock();
         let old = self.size.swap(new, Ordering::Relaxed);
         if new >= old {
             return self.permits.add_permits(new - old);
@@ -86,9 +86,9 @@ impl Admission {
             Ok(permit) => Ok(permit.ok()),
             Err(_) if may_block_others => Ok(None),
             Err(_) => {
-                let taken = self.size.load(Ordering::Relaxed);
+                let limit = self.size.load(Ordering::Relaxed);
                 let message = format!(
-                    "too many concurrent transactions on external databases (the connection pools allow {taken})"
+                    "too many concurrent transactions on external databases (the connection pools allow {limit})"
                 );
                 Err(Error::new(ErrorKind::TooManyConnections, message)
                     .hint("Increase pool_size of the sites with the smallest pools, or end idle transactions."))

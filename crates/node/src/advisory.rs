@@ -124,7 +124,7 @@ impl AdvisoryLocks for AdvisoryService {
             self.table.release(me, &locks);
             return future::ready(()).boxed();
         };
-        let acknowledged = tokio::spawn(async move {
+        let release_task = tokio::spawn(async move {
             let request = NodeRequest::ReleaseAdvisory(me, locks);
             // Stop retrying when the term ends, because that releases the locks.
             while let Err(error) = term.call_coordinator::<()>(&request).await
@@ -133,7 +133,7 @@ impl AdvisoryLocks for AdvisoryService {
                 tokio::time::sleep(RELEASE_RETRY_DELAY).await;
             }
         });
-        async move { drop(timeout(RELEASE_TIMEOUT, acknowledged).await) }.boxed()
+        async move { drop(timeout(RELEASE_TIMEOUT, release_task).await) }.boxed()
     }
 }
 
@@ -145,26 +145,26 @@ mod tests {
     #[test]
     fn locks_conflict_unless_both_are_shared() -> Result<()> {
         let locks = AdvisoryLockTable::default();
-        let node = |node| Incarnation { node: NodeId(node), run: 1 };
+        let node = |node| Incarnation { node: NodeId(node), number: 1 };
         let lock = |session, shared, number| AdvisoryLock { key: AdvisoryKey::One(7), shared, session, number };
-        let all = |_| true;
-        assert!(locks.try_acquire(node(1), lock(1, false, 1), all)?);
-        assert!(locks.try_acquire(node(1), lock(1, true, 2), all)?, "a session does not conflict with itself");
-        assert!(!locks.try_acquire(node(1), lock(2, true, 1), all)?);
+        let always_alive = |_| true;
+        assert!(locks.try_acquire(node(1), lock(1, false, 1), always_alive)?);
+        assert!(locks.try_acquire(node(1), lock(1, true, 2), always_alive)?, "a session does not conflict with itself");
+        assert!(!locks.try_acquire(node(1), lock(2, true, 1), always_alive)?);
         assert!(
-            !locks.try_acquire(node(2), lock(1, true, 1), all)?,
+            !locks.try_acquire(node(2), lock(1, true, 1), always_alive)?,
             "equal session numbers on different nodes are distinct sessions"
         );
         locks.release(node(1), &[lock(1, false, 1)]);
-        assert!(locks.try_acquire(node(2), lock(1, true, 1), all)?);
-        assert!(!locks.try_acquire(node(2), lock(1, false, 2), all)?);
+        assert!(locks.try_acquire(node(2), lock(1, true, 1), always_alive)?);
+        assert!(!locks.try_acquire(node(2), lock(1, false, 2), always_alive)?);
         assert!(
             locks.try_acquire(node(2), lock(1, false, 2), |holder| holder != node(1))?,
             "the locks of a departed node are released"
         );
         locks.release(node(2), &[lock(1, true, 1), lock(1, false, 2), lock(1, false, 9)]);
-        let left = locks.0.lock();
-        assert_eq!((left.count, left.by_key.len()), (0, 0));
+        let remaining = locks.0.lock();
+        assert_eq!((remaining.count, remaining.by_key.len()), (0, 0));
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: at most one transaction in the cluster holds the catalog lock.
 
-use crate::indexed_catalog::Definitions;
+use crate::indexed_catalog::IndexedCatalog;
 use crate::persist::{self, Purge};
 use crate::role::ClusterRole;
 use crate::term::{ClusterLockGuard, NodeRequest, Resource};
@@ -35,11 +35,11 @@ pub(crate) struct PendingPurge {
 pub(crate) struct CatalogManager {
     role: Arc<ClusterRole>,
     /// The latest committed catalog. [`crate::publish`] replaces it.
-    pub(crate) current: ArcSwap<Definitions>,
+    pub(crate) current: ArcSwap<IndexedCatalog>,
     /// The local part of the catalog lock.
     local_lock: Arc<tokio::sync::Mutex<()>>,
     /// The lowest ID available for a new object. IDs from rolled-back DDL are never reused.
-    pub(crate) next_object: AtomicU32,
+    pub(crate) next_object_id: AtomicU32,
     /// The dropped replicas whose rows are still stored.
     pub(crate) purges: Mutex<Vec<PendingPurge>>,
 }
@@ -49,8 +49,8 @@ impl CatalogManager {
         let pending = |purge| PendingPurge { purge, boundary: 0, version: CatalogVersion(0) };
         CatalogManager {
             role,
-            next_object: AtomicU32::new(catalog.next_id),
-            current: ArcSwap::new(Definitions::new(Arc::new(catalog))),
+            next_object_id: AtomicU32::new(catalog.next_id),
+            current: ArcSwap::new(IndexedCatalog::new(Arc::new(catalog))),
             local_lock: Arc::default(),
             purges: Mutex::new(purges.into_iter().map(pending).collect()),
         }
@@ -73,7 +73,7 @@ impl CatalogManager {
             Some(term) => {
                 let guard = term.lock(Resource::Catalog, Mode::Exclusive, Duration::ZERO).await?;
                 let next = u32::try_from(term.lock_value(Resource::Catalog)).unwrap_or(u32::MAX);
-                self.next_object.fetch_max(next, Ordering::Relaxed);
+                self.next_object_id.fetch_max(next, Ordering::Relaxed);
                 Some(guard)
             }
         };
@@ -81,10 +81,10 @@ impl CatalogManager {
     }
 
     /// Sends a committed catalog to the other nodes, and waits until it is current on all of them.
-    pub(crate) async fn broadcast(&self, definitions: &Definitions, dropped: Vec<Purge>) {
+    pub(crate) async fn broadcast(&self, definitions: &IndexedCatalog, dropped: Vec<Purge>) {
         let Some(term) = &self.role.term else { return };
         match persist::encode(definitions.catalog.written_format(), &*definitions.catalog) {
-            Ok(read_list) => term.broadcast(&NodeRequest::Catalog { stored: read_list, dropped }).await,
+            Ok(encoded) => term.broadcast(&NodeRequest::Catalog { stored: encoded, dropped }).await,
             // End the term. The next term starts from the stored catalog.
             Err(error) => {
                 tracing::error!(%error, "could not encode the committed catalog for other nodes");
@@ -93,16 +93,17 @@ impl CatalogManager {
         }
     }
 
-    pub(crate) fn forget_purged(&self, done: &[Purge]) {
-        self.purges.lock().retain(|pending| !done.contains(&pending.purge));
+    pub(crate) fn remove_completed_purges(&self, purged: &[Purge]) {
+        self.purges.lock().retain(|pending| !purged.contains(&pending.purge));
     }
 
     /// Returns true if an earlier replica of a fragment is still waiting to be purged from a site.
     pub(crate) fn is_being_purged(&self, site: SiteId, fragment: FragmentId) -> bool {
-        let purged = self.purges.lock().iter().filter(|p| p.purge.1 == fragment).map(|p| p.purge.0).collect::<Vec<_>>();
+        let pending_sites =
+            self.purges.lock().iter().filter(|p| p.purge.1 == fragment).map(|p| p.purge.0).collect::<Vec<_>>();
         let catalog = self.current.load();
         // Compare the underlying sites, because a group's replicas are stored on its members.
-        purged
+        pending_sites
             .into_iter()
             .any(|other| catalog.storage_sites(other).iter().any(|store| catalog.storage_sites(site).contains(store)))
     }

@@ -13,7 +13,7 @@ use crate::context::NodeContext;
 use crate::coordinator;
 use crate::persist;
 use crate::publish;
-use crate::term::wire::{self, LeaderMessage, MemberMessage, Resource};
+use crate::term::wire::{self, CoordinatorMessage, MemberMessage, Resource};
 use crate::term::{Links, Term};
 use atoll_model::{Error, ErrorKind, NodeId, Result};
 use atoll_ports::site::FenceTarget;
@@ -38,19 +38,19 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 pub(crate) struct ClusterCoordinator {
     links: Arc<dyn Links>,
     options: Options,
-    began: Instant,
+    started_at: Instant,
     state: Mutex<CoordinatorState>,
     /// Notified when the view manager's next wake-up time may have changed.
-    changed: Notify,
+    timer_changed: Notify,
     /// Held from the allocation of an incarnation number until the incarnation is in the view, so that incarnations
     /// join in numeric order.
-    entering: tokio::sync::Mutex<()>,
+    join_lock: tokio::sync::Mutex<()>,
     node: OnceLock<Weak<NodeContext>>,
 }
 
 struct CoordinatorState {
-    manager: ViewManager,
-    keeper: LockServer<Resource>,
+    view_manager: ViewManager,
+    lock_server: LockServer<Resource>,
     connections: BTreeMap<Incarnation, MemberConnection>,
 }
 
@@ -59,7 +59,7 @@ struct MemberConnection {
     /// The writer ID under which the member commits to the replicated metadata.
     writer: u64,
     /// Outgoing messages: a few for each lock and each view change.
-    sender: UnboundedSender<LeaderMessage>,
+    sender: UnboundedSender<CoordinatorMessage>,
     is_admitted: bool,
 }
 
@@ -69,32 +69,32 @@ impl ClusterCoordinator {
         let options = Options::default();
         let (sender, queue) = mpsc::unbounded_channel();
         let connections =
-            BTreeMap::from([(me, MemberConnection { writer: links.writer(), sender, is_admitted: true })]);
+            BTreeMap::from([(me, MemberConnection { writer: links.writer_id(), sender, is_admitted: true })]);
         let grace = links.remaining_grace();
-        let keeper = if grace.is_zero() { LockServer::default() } else { LockServer::with_grace_period() };
-        let state = CoordinatorState { manager: ViewManager::new(options, me), keeper, connections };
+        let lock_server = if grace.is_zero() { LockServer::default() } else { LockServer::with_grace_period() };
+        let state = CoordinatorState { view_manager: ViewManager::new(options, me), lock_server, connections };
         let cluster_coordinator = Arc::new(ClusterCoordinator {
             links: links.clone(),
             options,
-            began: Instant::now(),
+            started_at: Instant::now(),
             state: Mutex::new(state),
-            changed: Notify::new(),
-            entering: tokio::sync::Mutex::default(),
+            timer_changed: Notify::new(),
+            join_lock: tokio::sync::Mutex::default(),
             node: OnceLock::new(),
         });
         // This node's own lock requests use the same protocol as those of other nodes.
-        let (own, served) = RpcStream::pair();
-        let serving = cluster_coordinator.clone();
-        tokio::spawn(async move { serving.serve(me, served, queue).await });
+        let (client_stream, server_stream) = RpcStream::pair();
+        let lock_service = cluster_coordinator.clone();
+        tokio::spawn(async move { lock_service.serve(me, server_stream, queue).await });
         tokio::spawn(run_timers(Arc::downgrade(&cluster_coordinator)));
-        let succeeding = Arc::downgrade(&cluster_coordinator);
+        let weak_coordinator = Arc::downgrade(&cluster_coordinator);
         tokio::spawn(async move {
             tokio::time::sleep(grace).await;
-            if let Some(cluster_coordinator) = succeeding.upgrade() {
+            if let Some(cluster_coordinator) = weak_coordinator.upgrade() {
                 cluster_coordinator.update_locks(LockServer::end_grace_period);
             }
         });
-        (cluster_coordinator, Term::for_coordinator(links, me, own))
+        (cluster_coordinator, Term::for_coordinator(links, me, client_stream))
     }
 
     /// Sets the context of the local node, which is needed to recover the transactions of failed nodes.
@@ -119,12 +119,12 @@ impl ClusterCoordinator {
             .hint("Start it with an empty data directory to join the cluster again."));
         }
         let (sender, queue) = mpsc::unbounded_channel();
-        let entering = self.entering.lock().await;
-        let incarnation = Incarnation { node: from, run: node.home.next_incarnation().await? };
+        let join_guard = self.join_lock.lock().await;
+        let incarnation = Incarnation { node: from, number: node.home.next_incarnation().await? };
         self.state.lock().connections.insert(incarnation, MemberConnection { writer, sender, is_admitted: false });
         self.step(Input::Join(incarnation));
-        drop(entering);
-        let waiting = async {
+        drop(join_guard);
+        let heartbeats = async {
             while self.state.lock().connections.get(&incarnation).is_some_and(|connection| !connection.is_admitted) {
                 tokio::time::sleep(HEARTBEAT_INTERVAL).await;
                 self.step(Input::Heartbeat(incarnation));
@@ -132,14 +132,14 @@ impl ClusterCoordinator {
             std::future::pending().await
         };
         tokio::select! {
-            served = self.serve(incarnation, stream, queue) => served,
-            () = waiting => Ok(()),
+            result = self.serve(incarnation, stream, queue) => result,
+            () = heartbeats => Ok(()),
         }
     }
 
     /// Removes a node from the term because it was removed from the cluster.
-    pub(crate) fn dismiss(self: &Arc<Self>, node: NodeId) {
-        let (_, view) = self.state.lock().manager.view();
+    pub(crate) fn remove_member(self: &Arc<Self>, node: NodeId) {
+        let (_, view) = self.state.lock().view_manager.view();
         view.into_iter()
             .filter(|incarnation| incarnation.node == node)
             .for_each(|incarnation| self.step(Input::Left(incarnation)));
@@ -149,17 +149,17 @@ impl ClusterCoordinator {
         self: &Arc<Self>,
         incarnation: Incarnation,
         stream: RpcStream,
-        mut queue: UnboundedReceiver<LeaderMessage>,
+        mut queue: UnboundedReceiver<CoordinatorMessage>,
     ) -> Result<()> {
         let epoch = self.links.epoch();
         let RpcStream { outgoing, mut incoming } = stream;
-        let sending = async {
+        let send_loop = async {
             while let Some(message) = queue.recv().await {
                 outgoing.send(wire::encode(epoch, &message)?).await?;
             }
             Ok(())
         };
-        let receiving = async {
+        let receive_loop = async {
             while let Some(message) = incoming.next().await {
                 self.handle_message(incarnation, wire::decode(epoch, &message?)?);
             }
@@ -167,29 +167,28 @@ impl ClusterCoordinator {
         };
         // Send and receive concurrently, because neither may block the other.
         tokio::select! {
-            ended = sending => ended,
-            ended = receiving => ended,
+            result = send_loop => result,
+            result = receive_loop => result,
         }
     }
 
     fn handle_message(self: &Arc<Self>, incarnation: Incarnation, message: MemberMessage) {
         match message {
             MemberMessage::RequestLock(resource, mode) => {
-                self.update_locks(|keeper| keeper.request(incarnation, resource, mode))
+                self.update_locks(|lock_server| lock_server.request(incarnation, resource, mode))
             }
-            MemberMessage::ReleaseLock(resource, left, number) => {
-                self.update_locks(|keeper| keeper.downgrade(incarnation, resource, left, number))
-            }
+            MemberMessage::ReleaseLock(resource, remaining_mode, lock_value) => self
+                .update_locks(|lock_server| lock_server.downgrade(incarnation, resource, remaining_mode, lock_value)),
             MemberMessage::Heartbeat(sent_at) => {
-                let lease = self.options.lease.min(self.links.remaining_tenure());
+                let lease = self.options.lease.min(self.links.remaining_lease());
                 let state = self.state.lock();
                 if let Some(connection) = state
                     .connections
                     .get(&incarnation)
-                    .filter(|_| state.manager.includes(incarnation) && !lease.is_zero())
+                    .filter(|_| state.view_manager.includes(incarnation) && !lease.is_zero())
                 {
                     // A failed send means that the member has disconnected.
-                    let _ = connection.sender.send(LeaderMessage::Lease(sent_at, lease));
+                    let _ = connection.sender.send(CoordinatorMessage::Lease(sent_at, lease));
                 }
                 drop(state);
                 self.step(Input::Heartbeat(incarnation));
@@ -204,43 +203,43 @@ impl ClusterCoordinator {
         change: impl FnOnce(&mut LockServer<Resource>) -> Vec<(Incarnation, LockNotification<Resource>)>,
     ) {
         let mut state = self.state.lock();
-        for (incarnation, notice) in change(&mut state.keeper) {
+        for (incarnation, notification) in change(&mut state.lock_server) {
             if let Some(connection) = state.connections.get(&incarnation) {
-                let _ = connection.sender.send(LeaderMessage::Lock(notice));
+                let _ = connection.sender.send(CoordinatorMessage::Lock(notification));
             }
         }
     }
 
     fn now(&self) -> Time {
-        Time(self.began.elapsed().as_millis().try_into().unwrap_or(u64::MAX))
+        Time(self.started_at.elapsed().as_millis().try_into().unwrap_or(u64::MAX))
     }
 
     fn step(self: &Arc<Self>, input: Input) {
-        let (mut later, mut has_admitted) = (vec![], false);
+        let (mut departures, mut has_admitted) = (vec![], false);
         {
             let mut state = self.state.lock();
-            let effects = state.manager.step(self.now(), input);
-            let (version, view) = state.manager.view();
+            let effects = state.view_manager.step(self.now(), input);
+            let (version, view) = state.view_manager.view();
             for effect in effects {
                 match effect {
                     Effect::Broadcast => {
                         for connection in state.connections.values().filter(|connection| connection.is_admitted) {
-                            let _ = connection.sender.send(LeaderMessage::View(version, view.clone()));
+                            let _ = connection.sender.send(CoordinatorMessage::View(version, view.clone()));
                         }
                     }
                     Effect::Admit(incarnation) => {
                         has_admitted = true;
-                        tracing::info!(node = %incarnation.node, run = incarnation.run, "node entered the term");
+                        tracing::info!(node = %incarnation.node, run = incarnation.number, "node entered the term");
                         if let Some(connection) = state.connections.get_mut(&incarnation) {
                             connection.is_admitted = true;
-                            let _ = connection.sender.send(LeaderMessage::Admitted(incarnation));
-                            let _ = connection.sender.send(LeaderMessage::View(version, view.clone()));
+                            let _ = connection.sender.send(CoordinatorMessage::Admitted(incarnation));
+                            let _ = connection.sender.send(CoordinatorMessage::View(version, view.clone()));
                         }
                     }
                     Effect::Fence(incarnation) => {
                         if let Some(connection) = state.connections.get_mut(&incarnation) {
                             connection.is_admitted = false;
-                            later.push((incarnation, Some(connection.writer)));
+                            departures.push((incarnation, Some(connection.writer)));
                         }
                         // Do this before other nodes are notified of the removal, because from then on they consult
                         // this node instead of the failed one.
@@ -248,19 +247,19 @@ impl ClusterCoordinator {
                             node.coordinator.mark_coordinator_lost(incarnation);
                         }
                     }
-                    Effect::Removed(incarnation) => later.push((incarnation, None)),
+                    Effect::Removed(incarnation) => departures.push((incarnation, None)),
                 }
             }
         }
-        self.changed.notify_one();
+        self.timer_changed.notify_one();
         if has_admitted && self.has_all_members() {
             // Every node has joined this term, so none is still active in the previous term.
             self.update_locks(LockServer::end_grace_period);
         }
-        for (incarnation, writer) in later {
+        for (incarnation, writer) in departures {
             match writer {
                 Some(writer) => {
-                    tracing::info!(node = %incarnation.node, run = incarnation.run, "node left the term");
+                    tracing::info!(node = %incarnation.node, run = incarnation.number, "node left the term");
                     tokio::spawn(self.clone().fence(incarnation, writer));
                 }
                 None => drop(tokio::spawn(self.clone().recover_failed_node(incarnation))),
@@ -292,7 +291,7 @@ impl ClusterCoordinator {
     /// Fences a failed node, so that it cannot record any more commit decisions.
     async fn fence(self: Arc<Self>, incarnation: Incarnation, writer: u64) {
         if let Some(node) = self.node() {
-            node.sites.fence_databases(FenceTarget::Incarnation(incarnation.run)).await;
+            node.sites.fence_databases(FenceTarget::Incarnation(incarnation.number)).await;
         }
         while !self.has_ended() {
             match self.links.fence(writer).await {
@@ -309,7 +308,7 @@ impl ClusterCoordinator {
     /// Resolves a failed node's prepared transactions and releases its locks.
     async fn recover_failed_node(self: Arc<Self>, incarnation: Incarnation) {
         if let Some(node) = self.node() {
-            node.sites.fence_nodes(FenceTarget::Incarnation(incarnation.run), incarnation.node).await;
+            node.sites.fence_nodes(FenceTarget::Incarnation(incarnation.number), incarnation.node).await;
         }
         while let Some(node) = self.node().filter(|node| !node.coordinator.has_ended()) {
             match take_over_decisions(&node, incarnation).await {
@@ -325,7 +324,7 @@ impl ClusterCoordinator {
         {
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        self.update_locks(|keeper| keeper.remove_node(incarnation));
+        self.update_locks(|lock_server| lock_server.remove_node(incarnation));
         self.state.lock().connections.remove(&incarnation);
     }
 }
@@ -338,7 +337,7 @@ async fn take_over_decisions(node: &NodeContext, incarnation: Incarnation) -> Re
     if let Some(catalog) = stored.filter(|stored| stored.version > node.catalog.current.load().version) {
         let mut dropped = persist::purges(&*branch)?;
         dropped.retain(|purge| node.catalog.purges.lock().iter().all(|pending| pending.purge != *purge));
-        publish::received(node, catalog, dropped.clone());
+        publish::apply_received(node, catalog, dropped.clone());
         node.catalog.broadcast(&node.catalog.current.load_full(), dropped).await;
     }
     node.coordinator.take_over(incarnation, log);
@@ -349,17 +348,17 @@ async fn take_over_decisions(node: &NodeContext, incarnation: Incarnation) -> Re
 async fn run_timers(cluster_coordinator: Weak<ClusterCoordinator>) {
     loop {
         let Some(this) = cluster_coordinator.upgrade() else { return };
-        let at = this.state.lock().manager.wake_at();
-        let due = at.map(|at| this.began + Duration::from_millis(at.0));
-        let sleeping = async {
+        let wake_time = this.state.lock().view_manager.wake_at();
+        let due = wake_time.map(|wake_time| this.started_at + Duration::from_millis(wake_time.0));
+        let timer = async {
             match due {
                 Some(due) => tokio::time::sleep_until(due).await,
                 None => tokio::time::sleep(HEARTBEAT_INTERVAL).await,
             }
         };
         tokio::select! {
-            () = sleeping => this.step(Input::Tick),
-            () = this.changed.notified() => {}
+            () = timer => this.step(Input::Tick),
+            () = this.timer_changed.notified() => {}
         }
     }
 }

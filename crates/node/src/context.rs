@@ -5,9 +5,9 @@
 use crate::active_transactions::ActiveTransactions;
 use crate::admission::Admission;
 use crate::catalog::CatalogManager;
-use crate::change_counter::FragmentVersions;
 use crate::coordinator::Coordinator;
 use crate::deadlocks::DeadlockDetector;
+use crate::fragment_versions::FragmentVersions;
 use crate::home::Home;
 use crate::leaderless::Replicator;
 use crate::meter::Meters;
@@ -36,7 +36,7 @@ pub(crate) struct NodeContext {
     pub(crate) active: ActiveTransactions,
     pub(crate) admission: Admission,
     pub(crate) sequences: Sequences,
-    pub(crate) changes: FragmentVersions,
+    pub(crate) fragment_versions: FragmentVersions,
     pub(crate) serving: ServingReplicas,
     pub(crate) meters: Meters,
     pub(crate) replicator: Option<Arc<Replicator>>,

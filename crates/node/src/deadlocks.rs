@@ -87,11 +87,11 @@ impl DeadlockDetector<'_> {
     pub(crate) fn detect_local_deadlock(&self, start: u64) -> bool {
         let _guard = self.table_locks.deadlock_check.lock();
         let graph = WaitForGraph { waits: self.local_waits(), ..WaitForGraph::default() };
-        let found = graph.is_in_cycle((self.coordinator.me(), start), |_| true);
-        if found {
+        let is_deadlocked = graph.is_in_cycle((self.coordinator.me(), start), |_| true);
+        if is_deadlocked {
             self.table_locks.cancel_wait(start);
         }
-        found
+        is_deadlocked
     }
 
     /// Returns the lock waits of this node's transactions.
@@ -113,11 +113,11 @@ impl DeadlockDetector<'_> {
     /// Returns the cluster-wide locks that this node's transactions hold and wait for.
     pub(crate) fn local_cluster_locks(&self) -> Vec<TxnClusterLocks> {
         let me = self.coordinator.me();
-        let shares = |txn: &Arc<dyn ActiveTransaction>| {
+        let cluster_locks = |txn: &Arc<dyn ActiveTransaction>| {
             let (held, requested) = txn.cluster_locks();
             TxnClusterLocks { txn: (me, txn.number()), held, requested }
         };
-        self.active.all().iter().map(shares).collect()
+        self.active.all().iter().map(cluster_locks).collect()
     }
 
     /// Runs a call that may block, and aborts it if the transaction is chosen as a deadlock victim.
@@ -128,20 +128,20 @@ impl DeadlockDetector<'_> {
         if self.coordinator.has_single_participant() {
             return call.await;
         }
-        let (mut call, mut pause, began) = (pin!(call), FIRST_CHECK_DELAY, Instant::now());
+        let (mut call, mut interval, started_at) = (pin!(call), FIRST_CHECK_DELAY, Instant::now());
         loop {
             tokio::select! {
                 biased;
-                done = &mut call => return done,
-                () = tokio::time::sleep(pause) => {}
+                result = &mut call => return result,
+                () = tokio::time::sleep(interval) => {}
             }
-            let query_sites = began.elapsed() >= SITE_QUERY_DELAY;
+            let query_sites = started_at.elapsed() >= SITE_QUERY_DELAY;
             if self.is_deadlock_victim(txn, query_sites).await && self.is_deadlock_victim(txn, query_sites).await {
                 return Err(Error::new(ErrorKind::Deadlock, "deadlock detected")
                     .detail("This transaction and others are waiting for each other's locks on several sites or nodes.")
                     .hint("Retry the transaction."));
             }
-            pause = (2 * pause).min(MAX_CHECK_INTERVAL);
+            interval = (2 * interval).min(MAX_CHECK_INTERVAL);
         }
     }
 
@@ -151,8 +151,8 @@ impl DeadlockDetector<'_> {
             WaitForGraph { waits: self.local_waits(), cluster_locks: self.local_cluster_locks(), site_waits: vec![] };
         let mut queried = BTreeSet::new();
         if query_sites {
-            let mine = graph.waits.iter().filter(|waits| waits.txn == me);
-            queried = mine.flat_map(TxnWaits::participants).collect();
+            let own_waits = graph.waits.iter().filter(|waits| waits.txn == me);
+            queried = own_waits.flat_map(TxnWaits::participants).collect();
             graph.site_waits = self.waits_at_sites(queried.iter().copied()).await;
         }
         if !graph.is_waiting(me) {
@@ -177,11 +177,11 @@ impl DeadlockDetector<'_> {
         if let Some(term) = self.term {
             // An unresponsive node contributes no edges, so cycles through it are not detected.
             let queried = term.other_members().into_iter().map(async |id| {
-                let (waits, shares) = (NodeRequest::Waits, NodeRequest::ClusterLocks);
-                let (waits, shares) = join!(term.call(id.node, &waits), term.call(id.node, &shares));
+                let (waits, cluster_locks) = (NodeRequest::Waits, NodeRequest::ClusterLocks);
+                let (waits, cluster_locks) = join!(term.call(id.node, &waits), term.call(id.node, &cluster_locks));
                 WaitForGraph {
                     waits: waits.unwrap_or_default(),
-                    cluster_locks: shares.unwrap_or_default(),
+                    cluster_locks: cluster_locks.unwrap_or_default(),
                     site_waits: vec![],
                 }
             });
@@ -199,7 +199,7 @@ impl DeadlockDetector<'_> {
     /// Returns the pairs of waiter and holder at `participants`. Cycles through an unresponsive participant are not
     /// detected, and end with `lock_timeout`.
     async fn waits_at_sites(&self, participants: impl Iterator<Item = ParticipantId>) -> Vec<(LockOwner, LockOwner)> {
-        let queried = participants.filter_map(|p| Some((p, self.coordinator.site(p)?))).map(async |(p, site)| {
+        let queries = participants.filter_map(|p| Some((p, self.coordinator.site(p)?))).map(async |(p, site)| {
             let edges = match tokio::time::timeout(SITE_QUERY_TIMEOUT, site.waits()).await {
                 Ok(Ok(edges)) => edges,
                 Ok(Err(error)) => {
@@ -210,7 +210,7 @@ impl DeadlockDetector<'_> {
             };
             edges.into_iter().map(|(waits, holder)| ((p, waits), (p, holder))).collect::<Vec<_>>()
         });
-        join_all(queried).await.concat()
+        join_all(queries).await.concat()
     }
 }
 
@@ -239,8 +239,8 @@ impl WaitForGraph {
     /// Orders transactions for victim selection. A waiter for an exclusive cluster-wide lock is chosen last, because
     /// its node would keep requesting the lock and others would keep queueing behind that request.
     fn rank(&self, id: ClusterTxnId) -> (bool, ClusterTxnId) {
-        let wants = self.cluster_locks.iter().find(|s| s.txn == id).and_then(|s| s.requested);
-        (!matches!(wants, Some((_, Mode::Exclusive))), id)
+        let requested = self.cluster_locks.iter().find(|s| s.txn == id).and_then(|s| s.requested);
+        (!matches!(requested, Some((_, Mode::Exclusive))), id)
     }
 
     /// Returns a function that lists the transactions that block a given one.
@@ -249,28 +249,28 @@ impl WaitForGraph {
         let owners: HashMap<LockOwner, ClusterTxnId> = owned.filter(|((_, owner), _)| *owner != 0).collect();
         let waits: HashMap<ClusterTxnId, &TxnWaits> = self.waits.iter().map(|w| (w.txn, w)).collect();
         move |id| {
-            let here = waits.get(&id).into_iter().flat_map(
+            let local_blockers = waits.get(&id).into_iter().flat_map(
                 |TxnWaits { owners: owner_ids, blocked_by, table_blockers, .. }| {
-                    let at_sites = self.blockers_at_sites(owner_ids, &owners);
-                    let at_rows = blocked_by.iter().filter_map(|owner| owners.get(owner).copied());
-                    at_rows.chain(at_sites).chain(table_blockers.iter().map(|number| (id.0, *number)))
+                    let site_blockers = self.blockers_at_sites(owner_ids, &owners);
+                    let row_blockers = blocked_by.iter().filter_map(|owner| owners.get(owner).copied());
+                    row_blockers.chain(site_blockers).chain(table_blockers.iter().map(|number| (id.0, *number)))
                 },
             );
-            here.chain(self.blockers_between_nodes(id)).collect()
+            local_blockers.chain(self.blockers_between_nodes(id)).collect()
         }
     }
 
     /// Returns true if `start` is in a cycle whose other members all satisfy `may_traverse`.
-    fn is_in_cycle(&self, start: ClusterTxnId, through: impl Fn(ClusterTxnId) -> bool) -> bool {
+    fn is_in_cycle(&self, start: ClusterTxnId, may_traverse: impl Fn(ClusterTxnId) -> bool) -> bool {
         let blockers = self.blockers();
-        let (mut seen, mut todo) = (HashSet::new(), vec![start]);
-        while let Some(id) = todo.pop() {
+        let (mut seen, mut stack) = (HashSet::new(), vec![start]);
+        while let Some(id) = stack.pop() {
             for blocker in blockers(id) {
                 if blocker == start {
                     return true;
                 }
-                if through(blocker) && seen.insert(blocker) {
-                    todo.push(blocker);
+                if may_traverse(blocker) && seen.insert(blocker) {
+                    stack.push(blocker);
                 }
             }
         }
@@ -284,26 +284,28 @@ impl WaitForGraph {
         owner_ids: &[LockOwner],
         owners: &HashMap<LockOwner, ClusterTxnId>,
     ) -> Vec<ClusterTxnId> {
-        let (mut found, mut seen, mut todo) = (vec![], HashSet::new(), owner_ids.to_vec());
-        while let Some(waiting) = todo.pop() {
-            for (_, holder) in self.site_waits.iter().filter(|(waits, _)| *waits == waiting) {
+        let (mut blockers, mut seen, mut stack) = (vec![], HashSet::new(), owner_ids.to_vec());
+        while let Some(waiter) = stack.pop() {
+            for (_, holder) in self.site_waits.iter().filter(|(waits, _)| *waits == waiter) {
                 match owners.get(holder) {
-                    Some(id) => found.push(*id),
-                    None if seen.insert(*holder) => todo.push(*holder),
+                    Some(id) => blockers.push(*id),
+                    None if seen.insert(*holder) => stack.push(*holder),
                     None => {}
                 }
             }
         }
-        found
+        blockers
     }
 
     /// Returns the transactions that block this one on a cluster-wide lock. These are conflicting holders on other
     /// nodes, and waiters for an exclusive lock, which may be ahead in the queue.
     fn blockers_between_nodes(&self, id: ClusterTxnId) -> impl Iterator<Item = ClusterTxnId> {
-        let wanted = self.cluster_locks.iter().find(|s| s.txn == id).and_then(|s| s.requested);
+        let requested = self.cluster_locks.iter().find(|s| s.txn == id).and_then(|s| s.requested);
         let blocks = move |other: &&TxnClusterLocks| {
-            wanted.is_some_and(|(resource, mode)| {
-                let conflicts = |(of, with): &ClusterLock| *of == resource && mode.max(*with) == Mode::Exclusive;
+            requested.is_some_and(|(resource, mode)| {
+                let conflicts = |(held_resource, held_mode): &ClusterLock| {
+                    *held_resource == resource && mode.max(*held_mode) == Mode::Exclusive
+                };
                 let goes_first = mode == Mode::Shared && other.requested == Some((resource, Mode::Exclusive));
                 goes_first || other.txn.0 != id.0 && other.held.iter().any(conflicts)
             })
@@ -318,11 +320,11 @@ mod tests {
     use crate::term::Resource;
     use atoll_model::{NodeId, RelationId};
 
-    const HERE: ParticipantId = ParticipantId(1);
-    const THERE: ParticipantId = ParticipantId(2);
+    const SITE_A: ParticipantId = ParticipantId(1);
+    const SITE_B: ParticipantId = ParticipantId(2);
 
-    fn who(node: u16, number: u64) -> ClusterTxnId {
-        (Incarnation { node: NodeId(node), run: 1 }, number)
+    fn txn_id(node: u16, number: u64) -> ClusterTxnId {
+        (Incarnation { node: NodeId(node), number: 1 }, number)
     }
 
     fn txn(id: ClusterTxnId, owner_ids: &[LockOwner], blocked_by: &[LockOwner]) -> TxnWaits {
@@ -330,51 +332,52 @@ mod tests {
     }
 
     /// Returns for each transaction whether it is a victim, and whether it is in a cycle.
-    fn members(graph: &WaitForGraph, of: &[ClusterTxnId]) -> (Vec<bool>, Vec<bool>) {
-        let is_victim = of.iter().map(|me| graph.is_victim(*me)).collect();
-        (is_victim, of.iter().map(|me| graph.is_in_cycle(*me, |_| true)).collect())
+    fn victims_and_cycle_members(graph: &WaitForGraph, txns: &[ClusterTxnId]) -> (Vec<bool>, Vec<bool>) {
+        let is_victim = txns.iter().map(|me| graph.is_victim(*me)).collect();
+        (is_victim, txns.iter().map(|me| graph.is_in_cycle(*me, |_| true)).collect())
     }
 
     #[test]
     fn chooses_one_victim_per_cycle() {
-        let all = [who(1, 7), who(2, 7), who(1, 8), who(2, 9)];
+        let all = [txn_id(1, 7), txn_id(2, 7), txn_id(1, 8), txn_id(2, 9)];
         let waits = vec![
-            txn(all[0], &[(HERE, 70), (THERE, 71)], &[(THERE, 90)]),
-            txn(all[1], &[(HERE, 91), (THERE, 90)], &[(HERE, 80)]),
-            txn(all[2], &[(HERE, 80)], &[(HERE, 70)]),
-            txn(all[3], &[(HERE, 99)], &[(HERE, 70)]),
+            txn(all[0], &[(SITE_A, 70), (SITE_B, 71)], &[(SITE_B, 90)]),
+            txn(all[1], &[(SITE_A, 91), (SITE_B, 90)], &[(SITE_A, 80)]),
+            txn(all[2], &[(SITE_A, 80)], &[(SITE_A, 70)]),
+            txn(all[3], &[(SITE_A, 99)], &[(SITE_A, 70)]),
         ];
-        let (is_victim, is_in_one) = members(&WaitForGraph { waits, ..WaitForGraph::default() }, &all);
+        let (is_victim, is_in_cycle) =
+            victims_and_cycle_members(&WaitForGraph { waits, ..WaitForGraph::default() }, &all);
         assert_eq!(
             is_victim,
             [false, true, false, false],
             "the last transaction waits for the cycle but is not part of it"
         );
-        assert_eq!(is_in_one, [true, true, true, false]);
+        assert_eq!(is_in_cycle, [true, true, true, false]);
     }
 
     #[test]
     fn detects_cycles_through_external_databases() {
-        let all = [who(1, 7), who(1, 8), who(1, 9)];
+        let all = [txn_id(1, 7), txn_id(1, 8), txn_id(1, 9)];
         // The last transaction holds no locks, so its owner IDs are zero.
         let waits = vec![
-            txn(all[0], &[(HERE, 70), (THERE, 71)], &[]),
-            txn(all[1], &[(HERE, 80), (THERE, 81)], &[]),
-            txn(all[2], &[(HERE, 0), (THERE, 0)], &[]),
+            txn(all[0], &[(SITE_A, 70), (SITE_B, 71)], &[]),
+            txn(all[1], &[(SITE_A, 80), (SITE_B, 81)], &[]),
+            txn(all[2], &[(SITE_A, 0), (SITE_B, 0)], &[]),
         ];
-        let site_waits = vec![((HERE, 70), (HERE, 80)), ((THERE, 81), (THERE, 71)), ((THERE, 99), (THERE, 0))];
+        let site_waits = vec![((SITE_A, 70), (SITE_A, 80)), ((SITE_B, 81), (SITE_B, 71)), ((SITE_B, 99), (SITE_B, 0))];
         let graph = WaitForGraph { waits, site_waits, ..WaitForGraph::default() };
         assert_eq!(all.map(|id| graph.is_waiting(id)), [true, true, false]);
-        assert_eq!(members(&graph, &all), (vec![false, true, false], vec![true, true, false]));
+        assert_eq!(victims_and_cycle_members(&graph, &all), (vec![false, true, false], vec![true, true, false]));
     }
 
     #[test]
     fn detects_cycles_through_table_locks_of_other_nodes() {
         let table = |id| Resource::Table(RelationId(id));
         let (shared, exclusive) = (Mode::Shared, Mode::Exclusive);
-        let all = [who(1, 7), who(2, 7), who(2, 8)];
+        let all = [txn_id(1, 7), txn_id(2, 7), txn_id(2, 8)];
         let cluster_locks =
-            |id, has: &[ClusterLock], requested| TxnClusterLocks { txn: id, held: has.to_vec(), requested };
+            |id, held: &[ClusterLock], requested| TxnClusterLocks { txn: id, held: held.to_vec(), requested };
         let mut graph = WaitForGraph::default();
         // Two transactions each write to one table and then try to alter the other's table.
         graph.cluster_locks.push(cluster_locks(all[0], &[(table(1), shared)], Some((table(2), exclusive))));
@@ -382,7 +385,7 @@ mod tests {
         graph.cluster_locks.push(cluster_locks(all[2], &[(table(3), shared)], Some((table(1), shared))));
         assert!(all.iter().all(|id| graph.is_waiting(*id)));
         assert_eq!(
-            members(&graph, &all),
+            victims_and_cycle_members(&graph, &all),
             (vec![false, true, false], vec![true, true, false]),
             "writers do not block each other"
         );
@@ -390,19 +393,22 @@ mod tests {
         // The first transaction waits for an exclusive table lock. The second has written to the table and waits for a
         // row of the third, which waits to write to the table. The first is never the victim, whatever its number and
         // node.
-        for alters in [who(1, 7), who(2, 9)] {
-            let (has_written, writes) = (who(3, 1), who(2, 8));
+        for ddl_txn in [txn_id(1, 7), txn_id(2, 9)] {
+            let (earlier_writer, later_writer) = (txn_id(3, 1), txn_id(2, 8));
             let cluster_locks = vec![
-                cluster_locks(alters, &[], Some((table(1), exclusive))),
-                cluster_locks(has_written, &[(table(1), shared)], None),
-                cluster_locks(writes, &[], Some((table(1), shared))),
+                cluster_locks(ddl_txn, &[], Some((table(1), exclusive))),
+                cluster_locks(earlier_writer, &[(table(1), shared)], None),
+                cluster_locks(later_writer, &[], Some((table(1), shared))),
             ];
-            let waits = vec![txn(has_written, &[(HERE, 70)], &[(HERE, 80)]), txn(writes, &[(HERE, 80)], &[])];
-            let found =
-                members(&WaitForGraph { waits, cluster_locks, site_waits: vec![] }, &[alters, has_written, writes]);
-            assert_eq!(found.1, [true; 3]);
-            assert_eq!(found.0.iter().filter(|is_victim| **is_victim).count(), 1, "{found:?}");
-            assert!(!found.0[0]);
+            let waits =
+                vec![txn(earlier_writer, &[(SITE_A, 70)], &[(SITE_A, 80)]), txn(later_writer, &[(SITE_A, 80)], &[])];
+            let verdicts = victims_and_cycle_members(
+                &WaitForGraph { waits, cluster_locks, site_waits: vec![] },
+                &[ddl_txn, earlier_writer, later_writer],
+            );
+            assert_eq!(verdicts.1, [true; 3]);
+            assert_eq!(verdicts.0.iter().filter(|is_victim| **is_victim).count(), 1, "{verdicts:?}");
+            assert!(!verdicts.0[0]);
         }
     }
 }

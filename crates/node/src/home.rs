@@ -32,9 +32,9 @@ impl Home {
     /// Any error from writing the metadata.
     pub(crate) async fn next_incarnation(&self) -> Result<u32> {
         let branch = self.branch().await?;
-        let run = allocate_incarnation(&*branch)?;
+        let incarnation = allocate_incarnation(&*branch)?;
         branch.commit().await?;
-        Ok(run)
+        Ok(incarnation)
     }
 }
 
@@ -50,7 +50,8 @@ impl SequenceStore for Home {
 /// # Errors
 /// `ProgramLimit` if the numbers are exhausted, or any error from reading the metadata.
 pub(crate) fn allocate_incarnation(branch: &dyn Branch) -> Result<u32> {
-    let before: u64 = persist::read(branch, "incarnation counter", persist::STARTS, 1)?.unwrap_or(0);
-    persist::write(branch, persist::STARTS, 1, &(before + 1))?;
-    u32::try_from(before + 1).map_err(|_| Error::new(ErrorKind::ProgramLimit, "node incarnation numbers are exhausted"))
+    let previous: u64 = persist::read(branch, "incarnation counter", persist::INCARNATION_COUNTER, 1)?.unwrap_or(0);
+    persist::write(branch, persist::INCARNATION_COUNTER, 1, &(previous + 1))?;
+    u32::try_from(previous + 1)
+        .map_err(|_| Error::new(ErrorKind::ProgramLimit, "node incarnation numbers are exhausted"))
 }

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 /// A catalog with lookup tables for the relationships between its tables.
-pub(crate) struct Definitions {
+pub(crate) struct IndexedCatalog {
     pub(crate) catalog: Arc<Catalog>,
     /// For each parent table, the tables to check when one of its rows is deleted or updated.
     children: HashMap<RelationId, Dependents>,
@@ -31,37 +31,37 @@ impl Dependents {
     }
 }
 
-impl Definitions {
+impl IndexedCatalog {
     pub(crate) fn new(catalog: Arc<Catalog>) -> Arc<Self> {
         let mut children: HashMap<RelationId, Dependents> = HashMap::new();
         let mut co_located_keys = HashSet::new();
         for table in catalog.tables.values() {
-            for (at, key) in table.foreign_keys.iter().enumerate() {
-                children.entry(key.parent).or_default().references.push((table.id, at));
+            for (position, key) in table.foreign_keys.iter().enumerate() {
+                children.entry(key.parent).or_default().references.push((table.id, position));
                 if catalog
                     .tables
                     .get(&key.parent)
                     .is_some_and(|parent| catalog.is_foreign_key_co_located(table, parent, key))
                 {
-                    co_located_keys.insert((table.id, at));
+                    co_located_keys.insert((table.id, position));
                 }
             }
             if let Fragmentation::Derived { parent, direct: false, .. } = &table.fragmentation {
                 children.entry(*parent).or_default().derived.push(table.id);
             }
         }
-        Arc::new(Definitions { catalog, children, co_located_keys })
+        Arc::new(IndexedCatalog { catalog, children, co_located_keys })
     }
 
     /// Indexes a newer catalog received from another node. Unchanged tables keep their `Arc` from `previous`, because
     /// callers detect changes by pointer comparison.
-    pub(crate) fn updated_from(before: &Definitions, mut catalog: Catalog) -> Arc<Self> {
+    pub(crate) fn updated_from(previous: &IndexedCatalog, mut catalog: Catalog) -> Arc<Self> {
         for (id, table) in &mut catalog.tables {
-            if let Some(existing) = before.tables.get(id).filter(|existing| *existing == table) {
+            if let Some(existing) = previous.tables.get(id).filter(|existing| *existing == table) {
                 *table = existing.clone();
             }
         }
-        Definitions::new(Arc::new(catalog))
+        IndexedCatalog::new(Arc::new(catalog))
     }
 
     /// Returns true if the foreign key at the given position references only rows in the corresponding fragment of the
@@ -75,7 +75,7 @@ impl Definitions {
     }
 }
 
-impl Deref for Definitions {
+impl Deref for IndexedCatalog {
     type Target = Catalog;
 
     fn deref(&self) -> &Catalog {

@@ -75,9 +75,9 @@ pub async fn check_fresh(home: &dyn Site) -> Result<()> {
 ///
 /// # Errors
 /// Any error from writing the marker.
-pub async fn mark_as_member(home: &dyn Site, has_entered: bool) -> Result<()> {
+pub async fn mark_as_member(home: &dyn Site, has_joined: bool) -> Result<()> {
     let branch = home.begin(BranchOptions::default()).await?;
-    persist::write(&*branch, MEMBER, FORMAT, &has_entered)?;
+    persist::write(&*branch, MEMBER, FORMAT, &has_joined)?;
     persist::require_durable(&*branch)?;
     branch.commit().await.map(|_| ())
 }
@@ -87,7 +87,7 @@ pub async fn mark_as_member(home: &dyn Site, has_entered: bool) -> Result<()> {
 ///
 /// # Errors
 /// Any error from reading the marker.
-pub async fn has_entered(home: &dyn Site) -> Result<bool> {
+pub async fn has_joined(home: &dyn Site) -> Result<bool> {
     let branch = home.begin(BranchOptions { read_only: true, ..BranchOptions::default() }).await?;
     Ok(persist::read(&*branch, "cluster membership marker", MEMBER, FORMAT)?.unwrap_or(true))
 }

@@ -40,8 +40,8 @@ pub struct MinorityState {
     pub(crate) cluster: ClusterId,
     pub(crate) epoch: u64,
     pub(crate) catalog: Arc<Catalog>,
-    pub(crate) row_ids: i64,
-    pub(crate) since: Option<Instant>,
+    pub(crate) next_row_id: i64,
+    pub(crate) lease_expiry: Option<Instant>,
     pub(crate) in_doubt: BTreeSet<FragmentId>,
 }
 
@@ -53,8 +53,8 @@ impl MinorityState {
 
     /// Returns the time from which other nodes may have continued the term without this node. Returns `None` if this
     /// node was the coordinator, in which case the term cannot have continued.
-    pub fn since(&self) -> Option<Instant> {
-        self.since
+    pub fn lease_expiry(&self) -> Option<Instant> {
+        self.lease_expiry
     }
 
     /// Excludes fragments that have in-doubt transactions from being served.
@@ -68,7 +68,8 @@ impl MinorityState {
             Some(_) => fragment.replicas.iter().any(is_own),
             None => fragment.replicas.iter().all(is_own) && fragment.joining.is_empty(),
         };
-        let is_repartitioning = table.splitting.succession.as_ref().is_some_and(|s| s.sources.contains(&fragment.id));
+        let is_repartitioning =
+            table.repartitioning.in_progress.as_ref().is_some_and(|s| s.sources.contains(&fragment.id));
         is_local && !is_repartitioning && !self.in_doubt.contains(&fragment.id)
     }
 

@@ -33,8 +33,8 @@ pub(crate) async fn find_misplaced(
     parent: Option<ParentReplica>,
 ) -> Result<Option<Misplaced>> {
     match branch.misplaced(replica).await? {
-        PlacementCheck::All => Ok(None),
-        PlacementCheck::AllBut(some) => Ok(Some(some)),
+        PlacementCheck::AllPlaced => Ok(None),
+        PlacementCheck::SomeMisplaced(misplaced) => Ok(Some(misplaced)),
         PlacementCheck::Unknown => check_each_row(replica, branch, parent).await,
     }
 }
@@ -45,9 +45,9 @@ async fn check_each_row(
     parent: Option<ParentReplica>,
 ) -> Result<Option<Misplaced>> {
     let table = &replica.table;
-    let lost = || Error::internal(format!("table \"{}\" has no fragment {}", table.name, replica.fragment));
-    let at = table.fragment_position(replica.fragment).ok_or_else(lost)?;
-    let mut parent_lookup = match (&table.fragments[at].bounds, parent) {
+    let missing_fragment = || Error::internal(format!("table \"{}\" has no fragment {}", table.name, replica.fragment));
+    let position = table.fragment_position(replica.fragment).ok_or_else(missing_fragment)?;
+    let mut parent_lookup = match (&table.fragments[position].bounds, parent) {
         (FragmentBounds::All, _) => return Ok(None),
         (FragmentBounds::Derived(_), Some(parent)) => Some(ParentLookup { parent, cache: HashMap::new() }),
         (FragmentBounds::Derived(_), None) => {
@@ -55,26 +55,28 @@ async fn check_each_row(
         }
         _ => None,
     };
-    let (key, place) = (table.key_positions(), table.placing_positions());
-    let mut found: Option<Misplaced> = None;
-    let mut rows = scan_columns(branch, replica, None, &[key.clone(), place].concat())?;
+    let (key, fragmentation_key) = (table.key_positions(), table.placement_positions());
+    let mut misplaced: Option<Misplaced> = None;
+    let mut rows = scan_columns(branch, replica, None, &[key.clone(), fragmentation_key].concat())?;
     while let Some(chunk) = rows.try_next().await? {
         if let Some(parent_lookup) = &mut parent_lookup {
             parent_lookup.look_up(replica, chunk.iter().filter_map(|values| values.get(key.len()))).await?;
         }
         for values in chunk {
-            let (key, place) = values.split_at(key.len());
+            let (key, fragmentation_key) = values.split_at(key.len());
             let belongs = match &parent_lookup {
-                Some(parent_lookup) => place.first().is_some_and(|value| parent_lookup.has(replica, value)),
-                None => table.place_key(&place.iter().collect::<Vec<_>>()) == Some(at),
+                Some(parent_lookup) => {
+                    fragmentation_key.first().is_some_and(|value| parent_lookup.has_parent(replica, value))
+                }
+                None => table.place_key(&fragmentation_key.iter().collect::<Vec<_>>()) == Some(position),
             };
             if !belongs {
-                let first = || Misplaced { rows: 0, key: key.to_vec(), place: place.to_vec() };
-                found.get_or_insert_with(first).rows += 1;
+                let first = || Misplaced { rows: 0, key: key.to_vec(), fragmentation_key: fragmentation_key.to_vec() };
+                misplaced.get_or_insert_with(first).rows += 1;
             }
         }
     }
-    Ok(found)
+    Ok(misplaced)
 }
 
 /// Determines which values have a parent row in the fragment.
@@ -86,10 +88,10 @@ struct ParentLookup {
 
 impl ParentLookup {
     fn cache_key(replica: &Replica, value: &Value) -> Vec<u8> {
-        let mut name = vec![];
-        let ty = replica.table.fragmentation_positions().first().map(|at| &replica.table.columns[*at].ty);
-        write_canonical(ty.map(|ty| (ty, value)), &mut name);
-        name
+        let mut cache_key = vec![];
+        let ty = replica.table.fragmentation_positions().first().map(|position| &replica.table.columns[*position].ty);
+        write_canonical(ty.map(|ty| (ty, value)), &mut cache_key);
+        cache_key
     }
 
     /// Looks up the values that are not cached.
@@ -97,21 +99,21 @@ impl ParentLookup {
         if self.cache.len() >= MAX_CACHED_PARENTS {
             self.cache.clear();
         }
-        let mut wanted: HashMap<Vec<u8>, &Value> =
+        let mut uncached: HashMap<Vec<u8>, &Value> =
             values.map(|value| (Self::cache_key(replica, value), value)).collect();
-        wanted.retain(|name, value| !value.is_null() && !self.cache.contains_key(name));
+        uncached.retain(|cache_key, value| !value.is_null() && !self.cache.contains_key(cache_key));
         let ParentReplica { replica, branch } = &self.parent;
-        let lookup = |(name, value): (Vec<u8>, &Value)| -> BoxFuture<'_, Result<(Vec<u8>, bool)>> {
+        let lookup = |(cache_key, value): (Vec<u8>, &Value)| -> BoxFuture<'_, Result<(Vec<u8>, bool)>> {
             let (replica, branch, value) = (replica.clone(), branch.clone(), value.clone());
-            async move { Ok((name, branch.get(&replica, &[value]).await?.is_some())) }.boxed()
+            async move { Ok((cache_key, branch.get(&replica, &[value]).await?.is_some())) }.boxed()
         };
-        let lookups: Vec<_> = wanted.into_iter().map(lookup).collect();
+        let lookups: Vec<_> = uncached.into_iter().map(lookup).collect();
         let results: Vec<_> = stream::iter(lookups).buffer_unordered(MAX_CONCURRENT_LOOKUPS).try_collect().await?;
         self.cache.extend(results);
         Ok(())
     }
 
-    fn has(&self, replica: &Replica, value: &Value) -> bool {
+    fn has_parent(&self, replica: &Replica, value: &Value) -> bool {
         self.cache.get(&Self::cache_key(replica, value)).copied().unwrap_or(false)
     }
 }

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 pub(crate) const CATALOG: &[u8] = b"catalog";
 pub(crate) const PURGES: &[u8] = b"purges";
-pub(crate) const STARTS: &[u8] = b"starts";
+pub(crate) const INCARNATION_COUNTER: &[u8] = b"starts";
 pub(crate) const CLUSTER: &[u8] = b"cluster";
 /// Key of the cluster membership marker. It is stored only locally, with the embedded sites.
 pub(crate) const MEMBER: &[u8] = b"member";
@@ -26,7 +26,7 @@ pub(crate) const CHECKPOINTS: &[u8] = b"copy/";
 pub(crate) const HISTORY: &[u8] = b"history/";
 
 const MAGIC: &[u8; 4] = b"ATOL";
-const HEADER: usize = 12;
+const HEADER_BYTES: usize = 12;
 
 /// A replica that is no longer in the catalog and must be purged.
 pub(crate) type Purge = (SiteId, FragmentId);
@@ -54,7 +54,7 @@ pub(crate) fn decision_key(transaction: &TransactionId) -> Vec<u8> {
 pub(crate) fn encode(format: u32, value: &impl Serialize) -> Result<Vec<u8>> {
     let json =
         serde_json::to_vec(value).map_err(|e| Error::internal(format!("could not encode node metadata: {e}")))?;
-    let mut out = Vec::with_capacity(HEADER + json.len());
+    let mut out = Vec::with_capacity(HEADER_BYTES + json.len());
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&format.to_le_bytes());
     out.extend_from_slice(&crc32fast::hash(&json).to_le_bytes());
@@ -62,20 +62,23 @@ pub(crate) fn encode(format: u32, value: &impl Serialize) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(what: &str, format: u32, bytes: &[u8]) -> Result<T> {
-    let damaged = |why: &str| Error::new(ErrorKind::DataCorrupted, format!("the stored {what} is damaged: {why}"));
-    let (Some(header), Some(json)) = (bytes.get(..HEADER), bytes.get(HEADER..)) else {
+pub(crate) fn decode<T: DeserializeOwned>(description: &str, format: u32, bytes: &[u8]) -> Result<T> {
+    let damaged =
+        |reason: &str| Error::new(ErrorKind::DataCorrupted, format!("the stored {description} is damaged: {reason}"));
+    let (Some(header), Some(json)) = (bytes.get(..HEADER_BYTES), bytes.get(HEADER_BYTES..)) else {
         return Err(damaged("it is too short"));
     };
-    let word = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
+    let word = |offset: usize| {
+        u32::from_le_bytes([header[offset], header[offset + 1], header[offset + 2], header[offset + 3]])
+    };
     if &header[..4] != MAGIC {
         return Err(damaged("it has an invalid magic number"));
     }
-    let written = word(4);
-    if written > format {
+    let stored_format = word(4);
+    if stored_format > format {
         return Err(Error::new(
             ErrorKind::NotSupported,
-            format!("the stored {what} has format {written}, but this version of Atoll reads formats up to {format}"),
+            format!("the stored {description} has format {stored_format}, but this version of Atoll reads formats up to {format}"),
         )
         .hint("Start the version of Atoll that wrote this data directory, or a newer one."));
     }
@@ -86,8 +89,13 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &str, format: u32, bytes: &[u8])
 }
 
 /// Reads a metadata value.
-pub(crate) fn read<T: DeserializeOwned>(branch: &dyn Branch, what: &str, key: &[u8], format: u32) -> Result<Option<T>> {
-    meta(branch)?.get(key)?.map(|bytes| decode(what, format, &bytes)).transpose()
+pub(crate) fn read<T: DeserializeOwned>(
+    branch: &dyn Branch,
+    description: &str,
+    key: &[u8],
+    format: u32,
+) -> Result<Option<T>> {
+    meta(branch)?.get(key)?.map(|bytes| decode(description, format, &bytes)).transpose()
 }
 
 /// Reads the catalog, if one is stored.
@@ -104,8 +112,13 @@ pub(crate) fn purges(branch: &dyn Branch) -> Result<Vec<Purge>> {
 }
 
 /// Reads all values whose keys start with `prefix`.
-pub(crate) fn list<T: DeserializeOwned>(branch: &dyn Branch, what: &str, prefix: &[u8], format: u32) -> Result<Vec<T>> {
-    meta(branch)?.list(prefix)?.iter().map(|(_, bytes)| decode(what, format, bytes)).collect()
+pub(crate) fn list<T: DeserializeOwned>(
+    branch: &dyn Branch,
+    description: &str,
+    prefix: &[u8],
+    format: u32,
+) -> Result<Vec<T>> {
+    meta(branch)?.list(prefix)?.iter().map(|(_, bytes)| decode(description, format, bytes)).collect()
 }
 
 /// Returns all keys and their encoded values.
@@ -149,7 +162,7 @@ mod tests {
     /// is written in the old form.
     #[test]
     fn time_columns_without_precision_keep_old_format() -> Result<()> {
-        let read_list = |ty: serde_json::Value| {
+        let column_json = |ty: serde_json::Value| {
             serde_json::json!({
                 "id": 2, "name": "at", "ty": ty, "not_null": true, "default": null, "missing": "Null", "generated": null,
                 "hidden": false,
@@ -160,11 +173,11 @@ mod tests {
             (serde_json::json!("TimestampTz"), SqlType::TimestampTz(None)),
             (serde_json::json!({ "Array": "Time" }), SqlType::Array(Box::new(SqlType::Time(None)))),
         ] {
-            let old = encode(CATALOG_FORMAT, &read_list(ty))?;
+            let old = encode(CATALOG_FORMAT, &column_json(ty))?;
             let column: Column = decode("catalog", CATALOG_FORMAT, &old)?;
             assert_eq!(column.ty, read);
-            let again: serde_json::Value = decode("catalog", CATALOG_FORMAT, &encode(CATALOG_FORMAT, &column)?)?;
-            assert_eq!(again, decode::<serde_json::Value>("catalog", CATALOG_FORMAT, &old)?);
+            let reencoded: serde_json::Value = decode("catalog", CATALOG_FORMAT, &encode(CATALOG_FORMAT, &column)?)?;
+            assert_eq!(reencoded, decode::<serde_json::Value>("catalog", CATALOG_FORMAT, &old)?);
         }
         Ok(())
     }
@@ -175,10 +188,10 @@ mod tests {
         assert_eq!(decode::<Vec<i32>>("list", 1, &bytes)?, vec![1, 2, 3]);
         let newer = encode(2, &vec![1])?;
         assert_eq!(decode::<Vec<i32>>("list", 1, &newer).map_err(|e| e.kind()), Err(ErrorKind::NotSupported));
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             let mut damaged = bytes.clone();
-            damaged[at] ^= 0x40;
-            assert!(decode::<Vec<i32>>("list", 1, &damaged).is_err(), "byte {at}");
+            damaged[offset] ^= 0x40;
+            assert!(decode::<Vec<i32>>("list", 1, &damaged).is_err(), "byte {offset}");
         }
         assert!(decode::<Vec<i32>>("list", 1, &bytes[..5]).is_err());
         Ok(())

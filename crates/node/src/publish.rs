@@ -4,25 +4,25 @@
 
 use crate::catalog::PendingPurge;
 use crate::context::NodeContext;
-use crate::groups::{MemberSites, Setting};
-use crate::indexed_catalog::Definitions;
+use crate::groups::{DriverContext, MemberSites};
+use crate::indexed_catalog::IndexedCatalog;
 use crate::persist::Purge;
 use atoll_model::{Catalog, SiteId};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
 /// Applies the catalog that the node opened with.
-pub(crate) fn initial(node: &NodeContext) {
+pub(crate) fn apply_initial(node: &NodeContext) {
     let definitions = node.catalog.current.load_full();
     node.sites.ownership.apply_catalog(&definitions.catalog);
-    drive_groups(node, &definitions.catalog);
-    replicate(node, &definitions.catalog);
+    update_group_drivers(node, &definitions.catalog);
+    update_replicator(node, &definitions.catalog);
     resize_admission(node, &definitions);
 }
 
 /// Makes a committed catalog the current one.
-pub(crate) fn committed(node: &NodeContext, definitions: Arc<Definitions>, dropped: Vec<Purge>) {
-    replicate(node, &definitions.catalog);
+pub(crate) fn apply_committed(node: &NodeContext, definitions: Arc<IndexedCatalog>, dropped: Vec<Purge>) {
+    update_replicator(node, &definitions.catalog);
     node.catalog.current.store(definitions.clone());
     for site in definitions.sites.values() {
         if let Err(error) = node.sites.reopen_if_altered(site) {
@@ -30,7 +30,7 @@ pub(crate) fn committed(node: &NodeContext, definitions: Arc<Definitions>, dropp
         }
     }
     node.sites.ownership.apply_catalog(&definitions.catalog);
-    drive_groups(node, &definitions.catalog);
+    update_group_drivers(node, &definitions.catalog);
     resize_admission(node, &definitions);
     let sites = definitions.sites.values();
     node.coordinator.catalog_changed(sites.filter_map(|site| node.sites.participant(site.id).ok()));
@@ -44,20 +44,20 @@ pub(crate) fn committed(node: &NodeContext, definitions: Arc<Definitions>, dropp
 }
 
 /// Applies a catalog change made by another node.
-pub(crate) fn received(node: &NodeContext, catalog: Catalog, dropped: Vec<Purge>) {
-    let before = node.catalog.current.load_full();
-    if catalog.version <= before.version {
+pub(crate) fn apply_received(node: &NodeContext, catalog: Catalog, dropped: Vec<Purge>) {
+    let previous = node.catalog.current.load_full();
+    if catalog.version <= previous.version {
         return;
     }
-    for gone in before.sequences.keys().filter(|id| !catalog.sequences.contains_key(id)) {
-        node.sequences.forget(*gone);
+    for dropped_id in previous.sequences.keys().filter(|id| !catalog.sequences.contains_key(id)) {
+        node.sequences.remove_counter(*dropped_id);
     }
     for site in catalog.sites.values() {
-        if let Err(error) = node.sites.ensure(site) {
+        if let Err(error) = node.sites.ensure_open(site) {
             tracing::error!(site = site.name, %error, "could not open a site created by another node");
         }
     }
-    committed(node, Definitions::updated_from(&before, catalog), dropped);
+    apply_committed(node, IndexedCatalog::updated_from(&previous, catalog), dropped);
 }
 
 pub(crate) fn notify_observers(node: &NodeContext) {
@@ -68,21 +68,21 @@ pub(crate) fn notify_observers(node: &NodeContext) {
 
 /// Passes the catalog to the replicator, except in minority mode. The minority catalog hides unserved fragments, and
 /// replication needs the real one.
-fn replicate(node: &NodeContext, catalog: &Arc<Catalog>) {
+fn update_replicator(node: &NodeContext, catalog: &Arc<Catalog>) {
     if let Some(replicator) = node.replicator.as_ref().filter(|_| node.role.minority.is_none()) {
         replicator.apply_catalog(catalog);
     }
 }
 
-fn resize_admission(node: &NodeContext, definitions: &Definitions) {
+fn resize_admission(node: &NodeContext, definitions: &IndexedCatalog) {
     let fragments = definitions.tables.values().flat_map(|table| &table.fragments);
     let used: BTreeSet<SiteId> = fragments.flat_map(|fragment| &fragment.replicas).copied().collect();
     node.admission.resize(used.into_iter().filter_map(|id| node.sites.get(id).ok().map(|open| open.site)));
 }
 
 /// Starts or updates the group drivers to match a committed catalog.
-fn drive_groups(node: &NodeContext, catalog: &Arc<Catalog>) {
-    let setting = Setting {
+fn update_group_drivers(node: &NodeContext, catalog: &Arc<Catalog>) {
+    let context = DriverContext {
         sites: Arc::downgrade(&node.sites) as Weak<dyn MemberSites>,
         home: node.home.site.clone(),
         term: node.role.term.clone(),
@@ -90,6 +90,6 @@ fn drive_groups(node: &NodeContext, catalog: &Arc<Catalog>) {
         me: node.coordinator.me(),
     };
     if !node.coordinator.has_ended() {
-        node.sites.groups().values().for_each(|group| group.apply_catalog(&setting, catalog));
+        node.sites.groups().values().for_each(|group| group.apply_catalog(&context, catalog));
     }
 }

@@ -51,29 +51,29 @@ pub(crate) async fn purge_ready(node: &NodeContext) -> Result<()> {
         let in_use = try_join_all(requests).await?;
         ready.retain(|pending| in_use.iter().all(|oldest| *oldest >= pending.version));
     }
-    let (mut done, mut outcome) = (vec![], Ok(()));
+    let (mut purged_replicas, mut outcome) = (vec![], Ok(()));
     for (site, fragment) in ready.into_iter().map(|pending| pending.purge) {
         // A site that is down does not prevent purging on the other sites.
-        let purged = async { node.sites.ensure_dropped(site)?.purge(fragment).await };
-        match purged.await {
-            Ok(()) => done.push((site, fragment)),
+        let purge_replica = async { node.sites.get_or_open_dropped(site)?.purge(fragment).await };
+        match purge_replica.await {
+            Ok(()) => purged_replicas.push((site, fragment)),
             Err(error) => outcome = Err(error),
         }
     }
-    if done.is_empty() {
+    if purged_replicas.is_empty() {
         return outcome;
     }
     // The catalog lock serializes writers of the list.
-    let _ddl = node.catalog.lock().await?;
+    let _catalog_lock = node.catalog.lock().await?;
     let branch = node.home.branch().await?;
-    let mut read_list = persist::purges(&*branch)?;
-    read_list.retain(|p| !done.contains(p));
-    persist::write(&*branch, PURGES, persist::PURGES_FORMAT, &read_list)?;
+    let mut remaining = persist::purges(&*branch)?;
+    remaining.retain(|p| !purged_replicas.contains(p));
+    persist::write(&*branch, PURGES, persist::PURGES_FORMAT, &remaining)?;
     branch.commit().await?;
-    node.catalog.forget_purged(&done);
+    node.catalog.remove_completed_purges(&purged_replicas);
     if let Some(term) = &node.role.term {
-        term.broadcast_purged(&done).await;
+        term.broadcast_purged(&purged_replicas).await;
     }
-    tracing::debug!(fragments = done.len(), "purged dropped fragments");
+    tracing::debug!(fragments = purged_replicas.len(), "purged dropped fragments");
     outcome
 }

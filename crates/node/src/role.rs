@@ -47,7 +47,7 @@ impl ClusterRole {
     /// # Errors
     /// `CoordinatorChanged` if the lease has expired.
     pub(crate) fn check_term(&self) -> Result<()> {
-        self.term.as_ref().map_or(Ok(()), |term| term.check())
+        self.term.as_ref().map_or(Ok(()), |term| term.check_lease())
     }
 
     /// Checks that cluster-wide state can be changed.

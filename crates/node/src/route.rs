@@ -22,57 +22,63 @@ pub(crate) struct Route<'a> {
     /// Changes are applied to each of these, and the commit waits for all of them.
     pub(crate) writes: &'a [SiteId],
     /// Replicas under backfill, which receive row images after the others are written.
-    pub(crate) images: &'a BTreeMap<SiteId, PendingReplica>,
+    pub(crate) backfill_targets: &'a BTreeMap<SiteId, PendingReplica>,
     /// True if no replica has all rows.
     pub(crate) is_lost: bool,
 }
 
 impl<'a> Route<'a> {
     /// Returns the route for the fragment at `fragment_index`, if it exists.
-    pub(crate) fn of(table: &'a Table, at: usize) -> Option<Route<'a>> {
-        let Fragment { replicas, joining, lost, .. } = table.fragments.get(at)?;
-        let images = match table.replication {
+    pub(crate) fn for_fragment(table: &'a Table, fragment_index: usize) -> Option<Route<'a>> {
+        let Fragment { replicas, joining, lost, .. } = table.fragments.get(fragment_index)?;
+        let backfill_targets = match table.replication {
             // A replica group counts as one replica, because its site handles the quorum.
             Replication::All | Replication::Quorum => joining,
             // Joining replicas catch up through replication. Rows are written to one replica (see
             // `Route::restrict_to`), and DDL is applied to all.
             Replication::Leaderless(_) => &NO_REPLICAS,
         };
-        Some(Route { reads: replicas, locks: replicas, writes: replicas, images, is_lost: *lost })
+        Some(Route { reads: replicas, locks: replicas, writes: replicas, backfill_targets, is_lost: *lost })
     }
 
     /// Restricts the route to a single replica.
-    pub(crate) fn at(self, site: SiteId) -> Route<'a> {
-        let one = self.writes.iter().find(|copy| **copy == site).map_or(&[][..], std::slice::from_ref);
+    pub(crate) fn restrict_to(self, site: SiteId) -> Route<'a> {
+        let one = self.writes.iter().find(|replica_site| **replica_site == site).map_or(&[][..], std::slice::from_ref);
         Route { reads: one, locks: one, writes: one, ..self }
     }
 
     /// Returns the replica to write if there is exactly one and no backfill is in progress.
     pub(crate) fn single_write_site(&self) -> Option<SiteId> {
         match self.writes {
-            [only] if self.images.is_empty() => Some(*only),
+            [only] if self.backfill_targets.is_empty() => Some(*only),
             _ => None,
         }
     }
 }
 
-pub(crate) fn replica(table: &Arc<Table>, at: usize, site: SiteId) -> Result<Replica> {
-    let fragment = table.fragments.get(at).ok_or_else(|| missing_fragment_error(table, at))?;
+pub(crate) fn replica(table: &Arc<Table>, fragment_index: usize, site: SiteId) -> Result<Replica> {
+    let fragment = table.fragments.get(fragment_index).ok_or_else(|| missing_fragment_error(table, fragment_index))?;
     table.check_not_lost(fragment)?;
     Ok(Replica { site, fragment: fragment.id, table: table.clone() })
 }
 
-pub(crate) fn of_fragment(table: &Table, at: usize) -> Result<Route<'_>> {
-    Route::of(table, at).ok_or_else(|| missing_fragment_error(table, at))
+pub(crate) fn of_fragment(table: &Table, fragment_index: usize) -> Result<Route<'_>> {
+    Route::for_fragment(table, fragment_index).ok_or_else(|| missing_fragment_error(table, fragment_index))
 }
 
 /// Returns the replica whose locks and unique index entries represent all replicas of the fragment.
-pub(crate) fn first_replica(table: &Arc<Table>, at: usize) -> Result<Replica> {
-    let site = of_fragment(table, at)?.locks.first().ok_or_else(|| missing_fragment_error(table, at))?;
-    replica(table, at, *site)
+pub(crate) fn first_replica(table: &Arc<Table>, fragment_index: usize) -> Result<Replica> {
+    let site = of_fragment(table, fragment_index)?
+        .locks
+        .first()
+        .ok_or_else(|| missing_fragment_error(table, fragment_index))?;
+    replica(table, fragment_index, *site)
 }
 
-pub(crate) fn missing_fragment_error(table: &Table, at: usize) -> Error {
-    Error::new(ErrorKind::SerializationFailure, format!("table \"{}\" no longer has fragment {at}", table.name))
-        .hint("The table's definition has changed. Retry the transaction.")
+pub(crate) fn missing_fragment_error(table: &Table, fragment_index: usize) -> Error {
+    Error::new(
+        ErrorKind::SerializationFailure,
+        format!("table \"{}\" no longer has fragment {fragment_index}", table.name),
+    )
+    .hint("The table's definition has changed. Retry the transaction.")
 }

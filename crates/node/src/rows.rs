@@ -19,7 +19,9 @@ pub(crate) fn from_batch(batch: &RecordBatch, types: &[&SqlType]) -> Result<Vec<
         }
     }
     (0..batch.num_rows())
-        .map(|at| batch.columns().iter().zip(types).map(|(column, ty)| value_at(column, at, ty)).collect())
+        .map(|row_index| {
+            batch.columns().iter().zip(types).map(|(column, ty)| value_at(column, row_index, ty)).collect()
+        })
         .collect()
 }
 
@@ -46,8 +48,8 @@ pub(crate) fn same_values(a: &[Value], b: &[Value]) -> bool {
 }
 
 /// Returns the change that turns the row `current` into `desired`, if they differ.
-pub(crate) fn row_change(current: Option<Row>, wanted: Option<Row>) -> Option<RowChange> {
-    match (current, wanted) {
+pub(crate) fn row_change(current: Option<Row>, desired: Option<Row>) -> Option<RowChange> {
+    match (current, desired) {
         (None, None) => None,
         (None, Some(new)) => Some(RowChange::Insert(new)),
         (Some(old), None) => Some(RowChange::Delete(old)),
@@ -90,15 +92,20 @@ pub(crate) fn after_images(table: &Table, changes: Vec<RowChange>) -> Vec<AfterI
 const MAX_RUN_BYTES: usize = 8 << 20;
 
 /// Number of rows per scan batch.
-const BATCH: usize = 64;
+const RUN_BATCH_ROWS: usize = 64;
 
 /// Reads up to `limit` rows of a replica in key order, starting after the key `after`.
-pub(crate) async fn read_run(branch: &dyn Branch, at: &Replica, after: Option<Key>, limit: usize) -> Result<RowRun> {
-    let table = &at.table;
+pub(crate) async fn read_run(
+    branch: &dyn Branch,
+    replica: &Replica,
+    after: Option<Key>,
+    limit: usize,
+) -> Result<RowRun> {
+    let table = &replica.table;
     let range = KeyRange { lower: after.map_or(Bound::Unbounded, Bound::Excluded), upper: Bound::Unbounded };
-    let request = ScanRequest { limit: Some(limit), batch_size: BATCH, ..whole_rows(at, &range) };
+    let request = ScanRequest { limit: Some(limit), batch_size: RUN_BATCH_ROWS, ..whole_rows(replica, &range) };
     let types: Vec<&SqlType> = table.columns.iter().map(|c| &c.ty).collect();
-    let mut batches = branch.scan(at, request)?;
+    let mut batches = branch.scan(replica, request)?;
     let (mut run, mut bytes) = (RowRun { rows: Vec::new(), reaches_end: true }, 0);
     while let Some(batch) = batches.try_next().await? {
         let rows = from_batch(&batch, &types)?;
@@ -121,11 +128,11 @@ pub(crate) type Chunks = BoxStream<'static, Result<Vec<Vec<Value>>>>;
 /// Scans the given columns of all rows of a replica, in the order of an index or of the primary key.
 pub(crate) fn scan_columns(
     branch: &dyn Branch,
-    target_replica: &Replica,
+    replica: &Replica,
     index: Option<IndexId>,
     positions: &[usize],
 ) -> Result<Chunks> {
-    let types: Vec<SqlType> = positions.iter().map(|p| target_replica.table.columns[*p].ty.clone()).collect();
+    let types: Vec<SqlType> = positions.iter().map(|p| replica.table.columns[*p].ty.clone()).collect();
     let request = ScanRequest {
         columns: positions.to_vec(),
         index,
@@ -134,7 +141,7 @@ pub(crate) fn scan_columns(
         limit: None,
         batch_size: SCAN_BATCH_ROWS,
     };
-    let batches = branch.scan(target_replica, request)?;
+    let batches = branch.scan(replica, request)?;
     let rows = batches.map(move |batch| from_batch(&batch?, &types.iter().collect::<Vec<_>>()));
     Ok(rows.boxed())
 }
@@ -147,15 +154,15 @@ pub(crate) trait Describe {
 
 impl Describe for Table {
     fn describe(&self, columns: &[atoll_model::ColumnId], values: &[Value]) -> String {
-        let (mut names, mut shown) = (String::new(), String::new());
+        let (mut names, mut formatted_values) = (String::new(), String::new());
         for (id, value) in columns.iter().zip(values) {
             let Some(column) = self.columns.iter().find(|c| c.id == *id) else { continue };
             let separator = if names.is_empty() { "" } else { ", " };
             // Writing to a String cannot fail.
             let _ = write!(names, "{separator}{}", column.name);
             let value = if value.is_null() { "null".to_string() } else { text::to_text(&column.ty, value) };
-            let _ = write!(shown, "{separator}{value}");
+            let _ = write!(formatted_values, "{separator}{value}");
         }
-        format!("({names})=({shown})")
+        format!("({names})=({formatted_values})")
     }
 }

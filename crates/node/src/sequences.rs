@@ -33,9 +33,9 @@ struct Counter {
     position: Position,
     /// Number of values, starting at `position.next`, that can be returned without a write.
     leased: u64,
-    lease: u64,
+    next_lease_size: u64,
     /// True once the sequence's CREATE is committed.
-    durable: bool,
+    is_committed: bool,
 }
 
 /// A sequence and its counter, which is locked while values are allocated.
@@ -57,7 +57,7 @@ impl Sequences {
     /// Registers a sequence that a transaction has created but not yet committed.
     pub(crate) fn register_created(&self, sequence: &Arc<Sequence>) {
         let position = Position { next: Some(sequence.start), last: None };
-        let counter = Counter { position, leased: 0, lease: INITIAL_LEASE, durable: false };
+        let counter = Counter { position, leased: 0, next_lease_size: INITIAL_LEASE, is_committed: false };
         self.counters.write().insert(sequence.id, (sequence.clone(), Arc::new(Mutex::new(counter))));
     }
 
@@ -69,8 +69,8 @@ impl Sequences {
         branch: &dyn Branch,
         serves_locally: bool,
     ) -> Result<()> {
-        let found = self.counters.read().get(&sequence.id).map(|(_, c)| c.clone());
-        let position = match found {
+        let existing = self.counters.read().get(&sequence.id).map(|(_, c)| c.clone());
+        let position = match existing {
             Some(counter) => {
                 let mut counter = counter.lock().await;
                 // The first lease is stored with the creation. Its unused values are released at a clean shutdown.
@@ -85,20 +85,20 @@ impl Sequences {
     /// Records that the creation of a sequence has committed.
     pub(crate) async fn mark_committed(&self, sequence: RelationId) {
         // From now on, values beyond the first lease require a durable write.
-        let found = self.counters.read().get(&sequence).map(|(_, c)| c.clone());
-        if let Some(counter) = found {
-            counter.lock().await.durable = true;
+        let existing = self.counters.read().get(&sequence).map(|(_, c)| c.clone());
+        if let Some(counter) = existing {
+            counter.lock().await.is_committed = true;
         }
     }
 
     /// Removes a sequence's in-memory counter.
-    pub(crate) fn forget(&self, sequence: RelationId) {
+    pub(crate) fn remove_counter(&self, sequence: RelationId) {
         self.counters.write().remove(&sequence);
     }
 
     /// Returns true if this process has a counter for the sequence. On a node other than the coordinator, that means
     /// that its creation is not committed yet.
-    pub(crate) fn is_created(&self, sequence: RelationId) -> bool {
+    pub(crate) fn has_counter(&self, sequence: RelationId) -> bool {
         self.counters.read().contains_key(&sequence)
     }
 
@@ -116,7 +116,7 @@ impl Sequences {
             persist::read(&*branch, "sequence", &persist::sequence_key(sequence.id), FORMAT)?;
         branch.rollback();
         let position = stored.unwrap_or(Position { next: Some(sequence.start), last: None });
-        let counter = Counter { position, leased: 0, lease: INITIAL_LEASE, durable: true };
+        let counter = Counter { position, leased: 0, next_lease_size: INITIAL_LEASE, is_committed: true };
         let mut counters = self.counters.write();
         Ok(counters.entry(sequence.id).or_insert_with(|| (sequence.clone(), Arc::new(Mutex::new(counter)))).1.clone())
     }
@@ -151,15 +151,15 @@ impl Sequences {
             counter.position.next = Some(first);
             counter.leased = 0;
         }
-        if counter.durable && counter.leased < count {
-            let lease = count.max(counter.lease);
-            let ahead = Position {
+        if counter.is_committed && counter.leased < count {
+            let lease = count.max(counter.next_lease_size);
+            let lease_end = Position {
                 next: value_after(sequence, Some(first), lease),
                 last: Some(last_of(sequence, first, lease)),
             };
-            write(sequence.id, &ahead, store).await?;
+            write(sequence.id, &lease_end, store).await?;
             counter.leased = lease;
-            counter.lease = (counter.lease * 2).min(MAX_LEASE);
+            counter.next_lease_size = (counter.next_lease_size * 2).min(MAX_LEASE);
         }
         counter.leased = counter.leased.saturating_sub(count);
         counter.position =
@@ -191,7 +191,7 @@ impl Sequences {
         } else {
             Position { next: Some(value), last: None }
         };
-        if counter.durable {
+        if counter.is_committed {
             write(sequence.id, &position, store).await?;
         }
         counter.position = position;
@@ -216,7 +216,7 @@ impl Sequences {
         let branch = store.open().await?;
         for (sequence, counter) in counters {
             let mut counter = counter.lock().await;
-            if counter.durable && counter.leased > 0 {
+            if counter.is_committed && counter.leased > 0 {
                 persist::write(&*branch, &persist::sequence_key(sequence.id), FORMAT, &counter.position)?;
                 counter.leased = 0;
             }

@@ -22,7 +22,7 @@ pub(crate) struct ServingReplicas {
     /// Held exclusively while replicas start or stop serving, and shared by serializable commits.
     lock: tokio::sync::RwLock<()>,
     /// Sites that were detected as down and whose replicas can be marked stale.
-    pub(crate) down: Mutex<BTreeSet<SiteId>>,
+    pub(crate) down_sites: Mutex<BTreeSet<SiteId>>,
     /// Wakes the replica maintenance task.
     pub(crate) wake: Arc<Notify>,
     /// Notified when a maintenance step completes or fails.
@@ -34,7 +34,7 @@ impl ServingReplicas {
         ServingReplicas {
             role,
             lock: tokio::sync::RwLock::default(),
-            down: Mutex::default(),
+            down_sites: Mutex::default(),
             wake: Arc::default(),
             step_finished: Arc::default(),
         }
@@ -76,7 +76,7 @@ impl ServingReplicas {
 
     /// Asks this node's maintenance task to mark the replicas at a site as stale.
     pub(crate) fn queue_down_site(&self, site: SiteId) {
-        self.down.lock().insert(site);
+        self.down_sites.lock().insert(site);
         self.wake.notify_one();
     }
 }

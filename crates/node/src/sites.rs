@@ -31,7 +31,7 @@ pub trait Environment: Send + Sync {
     ///
     /// # Errors
     /// `SiteUnavailable`, `Io`, or any error that the engine reports.
-    fn open(&self, site: &Definition, run: u32) -> Result<Arc<dyn Site>>;
+    fn open(&self, site: &Definition, incarnation: u32) -> Result<Arc<dyn Site>>;
 
     /// Validates a site definition before it is accepted.
     ///
@@ -81,7 +81,7 @@ pub(crate) struct OpenSite {
     pub(crate) site: Arc<dyn Site>,
     /// The definition with which the site was opened.
     definition: Arc<Definition>,
-    pub(crate) scans: Arc<AtomicUsize>,
+    pub(crate) active_scans: Arc<AtomicUsize>,
     pub(crate) write_metrics: Arc<WriteMetrics>,
 }
 
@@ -90,45 +90,45 @@ pub(crate) struct OpenSite {
 pub(crate) struct Sites {
     environment: Box<dyn Environment>,
     /// This node's incarnation number, once it is known.
-    run: AtomicU32,
+    incarnation: AtomicU32,
     open: RwLock<HashMap<SiteId, OpenSite>>,
     /// The open sites that are replica groups driven by this node.
     groups: RwLock<BTreeMap<SiteId, Arc<GroupSite>>>,
     pub(crate) ownership: Ownership,
     /// Round-robin counter for choosing a replica to read.
-    turn: AtomicUsize,
+    round_robin_counter: AtomicUsize,
 }
 
 impl Sites {
     pub(crate) fn new(environment: Box<dyn Environment>) -> Self {
         Sites {
             environment,
-            run: AtomicU32::new(0),
+            incarnation: AtomicU32::new(0),
             open: RwLock::default(),
             groups: RwLock::default(),
             ownership: Ownership::default(),
-            turn: AtomicUsize::new(0),
+            round_robin_counter: AtomicUsize::new(0),
         }
     }
 
     /// Sets the incarnation number that is sent with all requests to sites on other nodes.
-    pub(crate) fn set_incarnation(&self, run: u32) {
-        self.run.store(run, Ordering::Relaxed);
+    pub(crate) fn set_incarnation(&self, incarnation: u32) {
+        self.incarnation.store(incarnation, Ordering::Relaxed);
     }
 
     /// Opens a site with its own connections. A replica group that this node drives has only one shared instance.
     pub(crate) fn open_dedicated(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
-        let leads = || {
+        let drives_groups = || {
             self.links().is_none_or(|links| links.coordinator_node() == links.me()) && self.minority_state().is_none()
         };
-        if definition.engine == SiteEngine::Quorum && leads() {
+        if definition.engine == SiteEngine::Quorum && drives_groups() {
             return Ok(self.groups.write().entry(definition.id).or_insert_with(|| GroupSite::new(definition)).clone());
         }
         Ok(self.ownership.guarded(definition, self.open_unguarded(definition)?))
     }
 
     fn open_unguarded(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
-        self.environment.open(definition, self.run.load(Ordering::Relaxed))
+        self.environment.open(definition, self.incarnation.load(Ordering::Relaxed))
     }
 
     /// Calls [`Ownership::start`] if the environment has a data directory.
@@ -139,8 +139,8 @@ impl Sites {
 
     /// Returns the site that stores the node's metadata: the environment's home site if it provides one, and otherwise
     /// `default_site`.
-    pub(crate) fn home(&self, first: &Definition) -> Result<Arc<dyn Site>> {
-        self.environment.home().map_or_else(|| self.ensure(first), Ok)
+    pub(crate) fn home(&self, default_site: &Definition) -> Result<Arc<dyn Site>> {
+        self.environment.home().map_or_else(|| self.ensure_open(default_site), Ok)
     }
 
     /// Returns the replica groups that this node drives, has driven, or is about to drive.
@@ -162,12 +162,12 @@ impl Sites {
     }
 
     /// Makes the external databases reject further work from ended incarnations.
-    pub(crate) async fn fence_databases(&self, lost: FenceTarget) {
+    pub(crate) async fn fence_databases(&self, target: FenceTarget) {
         let open: Vec<OpenSite> = self.open.read().values().cloned().collect();
         let databases =
             open.into_iter().filter(|open| matches!(open.definition.engine, SiteEngine::Postgres | SiteEngine::Mysql));
         join_all(databases.map(async |OpenSite { site, definition, .. }| {
-            if let Err(error) = fence_site(&*site, lost).await {
+            if let Err(error) = fence_site(&*site, target).await {
                 let site = &definition.name;
                 tracing::warn!(site, %error, "could not fence a failed node on a site; it may still commit its open transactions there");
             }
@@ -177,12 +177,12 @@ impl Sites {
 
     /// Notifies all nodes that have sites, except `failed_node`, of the ended incarnations. This includes nodes that
     /// are not members of the term. An unreachable node is notified before this node uses it again.
-    pub(crate) async fn fence_nodes(&self, lost: FenceTarget, failed_node: NodeId) {
-        let place =
+    pub(crate) async fn fence_nodes(&self, target: FenceTarget, failed_node: NodeId) {
+        let node_and_site =
             |open: &OpenSite| Some((open.definition.node().filter(|node| *node != failed_node)?, open.site.clone()));
-        let others: BTreeMap<NodeId, Arc<dyn Site>> = self.open.read().values().filter_map(place).collect();
+        let others: BTreeMap<NodeId, Arc<dyn Site>> = self.open.read().values().filter_map(node_and_site).collect();
         join_all(others.into_iter().map(async |(node, site)| {
-            if let Err(error) = fence_site(&*site, lost).await {
+            if let Err(error) = fence_site(&*site, target).await {
                 tracing::debug!(%node, %error, "could not notify a node of another node's failure");
             }
         }))
@@ -210,21 +210,21 @@ impl Sites {
             return Ok(command);
         };
         let nodes = self.nodes();
-        if let Some(named) = options.get(Definition::NODE) {
-            if nodes.iter().any(|info| info.node.to_string() == *named) {
+        if let Some(requested_node) = options.get(Definition::NODE) {
+            if nodes.iter().any(|info| info.node.to_string() == *requested_node) {
                 return Ok(command);
             }
-            let error = Error::new(ErrorKind::UndefinedObject, format!("node {named} does not exist"));
+            let error = Error::new(ErrorKind::UndefinedObject, format!("node {requested_node} does not exist"));
             return Err(match nodes.is_empty() {
                 true => error.hint("This server is not part of a cluster. Omit the node option."),
                 false => error.hint("Use SELECT node FROM atoll.nodes to list the nodes."),
             });
         }
-        let sites_at = |node: NodeId| catalog.sites.values().filter(|site| site.node() == Some(node)).count();
+        let site_count = |node: NodeId| catalog.sites.values().filter(|site| site.node() == Some(node)).count();
         let is_up = |node: &NodeInfo| node.state == NodeInfo::ALIVE;
-        let place = nodes.iter().min_by_key(|node| (!is_up(node), sites_at(node.node), node.node));
-        if let Some(place) = place {
-            options.insert(Definition::NODE.to_owned(), place.node.to_string());
+        let chosen = nodes.iter().min_by_key(|node| (!is_up(node), site_count(node.node), node.node));
+        if let Some(chosen) = chosen {
+            options.insert(Definition::NODE.to_owned(), chosen.node.to_string());
         }
         Ok(command)
     }
@@ -238,43 +238,43 @@ impl Sites {
             // every site.
             NewFragmentation::List(_)
             | NewFragmentation::Range(_)
-            | NewFragmentation::Copies
+            | NewFragmentation::Replicated
             | NewFragmentation::Derived { .. } => false,
         };
         if !has_fragments || !table.sites.is_empty() {
             return;
         }
         let nodes = self.nodes();
-        let is_lost = |site: &Definition| {
+        let is_unavailable = |site: &Definition| {
             let node = nodes.iter().find(|node| Some(node.node) == site.node());
             node.is_some_and(|node| matches!(node.state, NodeInfo::DOWN | NodeInfo::LEFT))
                 || self.get(site.id).is_ok_and(|open| open.site.is_down())
         };
         let embedded = catalog.sites.values().filter(|site| site.engine == SiteEngine::Embedded);
-        let (lost, available): (Vec<_>, Vec<_>) = embedded.partition(|site| is_lost(site));
+        let (unavailable, available): (Vec<_>, Vec<_>) = embedded.partition(|site| is_unavailable(site));
         let mut available: Vec<SiteId> = available.into_iter().map(|site| site.id).collect();
         if table.replicas > 1 || table.replication == Replication::Quorum {
             available = catalog.one_site_per_node(available);
         }
-        if !lost.is_empty() && !available.is_empty() && available.len() >= table.replicas as usize {
+        if !unavailable.is_empty() && !available.is_empty() && available.len() >= table.replicas as usize {
             table.sites = available.into_iter().map(|site| catalog.site_name(site)).collect();
         }
     }
 
     /// Opens a site unless it is already open.
-    pub(crate) fn ensure(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
+    pub(crate) fn ensure_open(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
         if let Some(open) = self.open.read().get(&definition.id) {
             return Ok(open.site.clone());
         }
-        self.replace(definition)
+        self.reopen(definition)
     }
 
-    fn replace(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
+    fn reopen(&self, definition: &Definition) -> Result<Arc<dyn Site>> {
         self.ownership.register(definition, || self.open_unguarded(definition))?;
         let site = self.open_dedicated(definition)?;
         let definition = Arc::new(definition.clone());
         let write_metrics = Arc::new(WriteMetrics::for_site(&definition.name));
-        let open = OpenSite { site: site.clone(), definition, scans: Arc::default(), write_metrics };
+        let open = OpenSite { site: site.clone(), definition, active_scans: Arc::default(), write_metrics };
         self.open.write().insert(open.definition.id, open);
         Ok(site)
     }
@@ -283,7 +283,7 @@ impl Sites {
     pub(crate) fn reopen_if_altered(&self, definition: &Definition) -> Result<()> {
         let altered = |open: &OpenSite| open.definition.options != definition.options;
         let altered = self.open.read().get(&definition.id).is_some_and(altered);
-        if altered { self.replace(definition).map(|_| ()) } else { Ok(()) }
+        if altered { self.reopen(definition).map(|_| ()) } else { Ok(()) }
     }
 
     /// Opens a private instance of a site from an uncommitted definition.
@@ -297,14 +297,14 @@ impl Sites {
         if !self.open.read().contains_key(&definition.id) {
             self.environment.validate_site(definition)?;
         }
-        self.ensure(definition).map(|_| ())
+        self.ensure_open(definition).map(|_| ())
     }
 
     /// Returns a site by ID. If it is not open, opens it as a dropped embedded site.
-    pub(crate) fn ensure_dropped(&self, id: SiteId) -> Result<Arc<dyn Site>> {
+    pub(crate) fn get_or_open_dropped(&self, id: SiteId) -> Result<Arc<dyn Site>> {
         let definition =
             Definition { id, name: id.to_string(), engine: SiteEngine::Embedded, options: BTreeMap::new() };
-        self.ensure(&definition)
+        self.ensure_open(&definition)
     }
 
     pub(crate) fn get(&self, id: SiteId) -> Result<OpenSite> {
@@ -344,8 +344,8 @@ impl Sites {
     pub(crate) fn balance_read(&self, table: &Table, replicas: &[SiteId]) -> Option<SiteId> {
         match table.read_balance {
             ReadBalance::RoundRobin => {
-                let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-                replicas.get(turn % replicas.len().max(1)).copied()
+                let counter = self.round_robin_counter.fetch_add(1, Ordering::Relaxed);
+                replicas.get(counter % replicas.len().max(1)).copied()
             }
             ReadBalance::LeastLoaded => self.least_loaded(replicas),
             ReadBalance::Nearest => self.nearest(replicas),
@@ -396,14 +396,14 @@ impl Sites {
     /// Returns the first candidate with the fewest scans in progress.
     pub(crate) fn least_loaded(&self, candidates: &[SiteId]) -> Option<SiteId> {
         let open = self.open.read();
-        let load = |id: &&SiteId| open.get(id).map_or(usize::MAX, |s| s.scans.load(Ordering::Relaxed));
+        let load = |id: &&SiteId| open.get(id).map_or(usize::MAX, |s| s.active_scans.load(Ordering::Relaxed));
         candidates.iter().min_by_key(load).copied()
     }
 }
 
-async fn fence_site(site: &dyn Site, lost: FenceTarget) -> Result<()> {
+async fn fence_site(site: &dyn Site, target: FenceTarget) -> Result<()> {
     let timed_out = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the site did not respond"));
-    tokio::time::timeout(FENCE_TIMEOUT, site.fence_incarnations(lost)).await.unwrap_or_else(timed_out)
+    tokio::time::timeout(FENCE_TIMEOUT, site.fence_incarnations(target)).await.unwrap_or_else(timed_out)
 }
 
 impl MemberSites for Sites {
@@ -419,8 +419,8 @@ impl MemberSites for Sites {
 #[dyn_async]
 impl SiteInfo for Sites {
     fn statistics(&self, table: &Table, fragment: FragmentId) -> FragmentStatistics {
-        let copy = table.fragments.iter().find(|f| f.id == fragment).and_then(|f| f.replicas.first());
-        let site = copy.and_then(|site| self.get(*site).ok());
+        let replica_site = table.fragments.iter().find(|f| f.id == fragment).and_then(|f| f.replicas.first());
+        let site = replica_site.and_then(|site| self.get(*site).ok());
         site.map(|open| open.site.statistics(fragment)).unwrap_or_default()
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct StartupState {
     pub(crate) catalog: Catalog,
     pub(crate) purges: Vec<Purge>,
     /// The next hidden row ID.
-    pub(crate) row_ids: i64,
+    pub(crate) next_row_id: i64,
 }
 
 impl StartupState {
@@ -31,7 +31,7 @@ impl StartupState {
         let (cluster, me) = (state.cluster, state.me);
         let recovered =
             RecoveredState { cluster, me, decisions: vec![], history: History::default(), resolves_in_doubt: false };
-        StartupState { recovered, catalog: state.minority_catalog(), purges: vec![], row_ids: state.row_ids }
+        StartupState { recovered, catalog: state.minority_catalog(), purges: vec![], next_row_id: state.next_row_id }
     }
 
     /// Reads the node's metadata, or initializes it for a new database. `follower_term` is set if another node is the
@@ -48,14 +48,14 @@ impl StartupState {
         let purges = persist::purges(&*branch)?;
         let me = match follower_term {
             Some(term) => term.me(),
-            None => Incarnation { node, run: allocate_incarnation(&*branch)? },
+            None => Incarnation { node, number: allocate_incarnation(&*branch)? },
         };
         let catalog = match stored {
             Some(catalog) => catalog,
             None => {
-                let fresh = Catalog::initial();
-                persist::write(&*branch, persist::CATALOG, fresh.written_format(), &fresh)?;
-                fresh
+                let initial_catalog = Catalog::initial();
+                persist::write(&*branch, persist::CATALOG, initial_catalog.written_format(), &initial_catalog)?;
+                initial_catalog
             }
         };
         let cluster = match persist::read::<ClusterId>(&*branch, "cluster ID", persist::CLUSTER, 1)? {
@@ -72,6 +72,6 @@ impl StartupState {
         let history = History::read(&*branch)?;
         branch.commit().await?;
         let recovered = RecoveredState { cluster, me, decisions, history, resolves_in_doubt: true };
-        Ok(StartupState { recovered, catalog, purges, row_ids: (i64::from(me.run - 1) << ROW_ID_BITS) + 1 })
+        Ok(StartupState { recovered, catalog, purges, next_row_id: (i64::from(me.number - 1) << ROW_ID_BITS) + 1 })
     }
 }

@@ -30,7 +30,7 @@ struct LockState {
     writers: Vec<Owner>,
     exclusive: Option<Owner>,
     /// Transactions waiting for an exclusive lock.
-    waiting: Vec<Owner>,
+    exclusive_waiters: Vec<Owner>,
     /// True if one of the writers is waiting to upgrade to an exclusive lock.
     upgrading: bool,
 }
@@ -74,7 +74,7 @@ pub(crate) struct TableLockRequest<'a> {
     /// The lock timeout. Zero means no timeout.
     pub(crate) timeout: Duration,
     /// Returns true if the owner is deadlocked.
-    pub(crate) deadlocked: &'a (dyn Fn() -> bool + Send + Sync),
+    pub(crate) is_deadlocked: &'a (dyn Fn() -> bool + Send + Sync),
 }
 
 impl TableLockManager {
@@ -102,7 +102,7 @@ impl TableLockManager {
         match lock {
             TableLock::Write => {
                 let try_acquire = |s: &mut LockState| {
-                    let free = s.exclusive.is_none() && s.waiting.is_empty();
+                    let free = s.exclusive.is_none() && s.exclusive_waiters.is_empty();
                     if free {
                         s.writers.push(owner);
                     }
@@ -118,7 +118,7 @@ impl TableLockManager {
                     }
                     free
                 };
-                entry.state.lock().waiting.push(owner);
+                entry.state.lock().exclusive_waiters.push(owner);
                 let _waiting = ExclusiveWaitGuard(&entry, owner);
                 self.acquire(&entry, lock, request, try_acquire).await?;
             }
@@ -138,21 +138,21 @@ impl TableLockManager {
         {
             let mut state = entry.state.lock();
             if state.upgrading {
-                return Err(deadlock(
+                return Err(deadlock_error(
                     "Two transactions that have written to a table are both trying to change its definition.",
                 ));
             }
             state.upgrading = true;
-            state.waiting.push(owner);
+            state.exclusive_waiters.push(owner);
         }
         let waiting = UpgradeGuard(ExclusiveWaitGuard(&entry, owner));
         let try_acquire = |s: &mut LockState| {
-            let alone = s.exclusive.is_none() && s.writers.iter().all(|w| *w == owner);
-            if alone {
+            let is_only_writer = s.exclusive.is_none() && s.writers.iter().all(|w| *w == owner);
+            if is_only_writer {
                 s.writers.clear();
                 s.exclusive = Some(owner);
             }
-            alone
+            is_only_writer
         };
         self.acquire(&entry, TableLock::Exclusive, request, try_acquire).await?;
         drop(waiting);
@@ -219,7 +219,7 @@ impl TableLockManager {
             Some(Wait::Table(entry, lock)) => {
                 let state = entry.state.lock();
                 let ahead = match lock {
-                    TableLock::Write => &state.waiting,
+                    TableLock::Write => &state.exclusive_waiters,
                     TableLock::Exclusive => &state.writers,
                 };
                 state.exclusive.iter().chain(ahead).copied().collect()
@@ -233,25 +233,27 @@ impl TableLockManager {
 /// Awaits `future`, with periodic deadlock checks and the request's timeout.
 async fn wait_with_deadlock_checks<T>(future: impl Future<Output = T>, request: &TableLockRequest<'_>) -> Result<T> {
     tokio::pin!(future);
-    let end = (!request.timeout.is_zero()).then(|| Instant::now() + request.timeout);
+    let deadline = (!request.timeout.is_zero()).then(|| Instant::now() + request.timeout);
     let mut next_check = Instant::now() + FIRST_CHECK_DELAY;
     loop {
-        let until = end.map_or(next_check, |end| end.min(next_check));
-        if let Ok(done) = tokio::time::timeout_at(until, future.as_mut()).await {
-            return Ok(done);
+        let until = deadline.map_or(next_check, |deadline| deadline.min(next_check));
+        if let Ok(output) = tokio::time::timeout_at(until, future.as_mut()).await {
+            return Ok(output);
         }
-        if (request.deadlocked)() {
-            return Err(deadlock("This transaction and others are waiting for each other's table and row locks.")
-                .hint("Retry the transaction."));
+        if (request.is_deadlocked)() {
+            return Err(deadlock_error(
+                "This transaction and others are waiting for each other's table and row locks.",
+            )
+            .hint("Retry the transaction."));
         }
-        if end.is_some_and(|end| Instant::now() >= end) {
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
         }
         next_check = Instant::now() + CHECK_INTERVAL;
     }
 }
 
-fn deadlock(detail: &str) -> Error {
+fn deadlock_error(detail: &str) -> Error {
     Error::new(ErrorKind::Deadlock, "deadlock detected").detail(detail.to_owned())
 }
 
@@ -270,8 +272,8 @@ struct ExclusiveWaitGuard<'a>(&'a LockEntry, Owner);
 impl Drop for ExclusiveWaitGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
-        if let Some(at) = state.waiting.iter().position(|w| *w == self.1) {
-            state.waiting.swap_remove(at);
+        if let Some(position) = state.exclusive_waiters.iter().position(|w| *w == self.1) {
+            state.exclusive_waiters.swap_remove(position);
         }
         drop(state);
         self.0.changed.notify_waiters();
@@ -292,13 +294,13 @@ impl Drop for TableLockGuard {
             let mut state = self.entry.state.lock();
             match self.lock {
                 TableLock::Write => {
-                    if let Some(at) = state.writers.iter().position(|w| *w == self.owner) {
-                        state.writers.swap_remove(at);
+                    if let Some(position) = state.writers.iter().position(|w| *w == self.owner) {
+                        state.writers.swap_remove(position);
                     }
                 }
                 TableLock::Exclusive => state.exclusive = None,
             }
-            !state.waiting.is_empty() || self.lock == TableLock::Exclusive
+            !state.exclusive_waiters.is_empty() || self.lock == TableLock::Exclusive
         };
         if wake {
             self.entry.changed.notify_waiters();
@@ -317,47 +319,47 @@ mod tests {
         false
     }
 
-    fn short(owner: Owner) -> TableLockRequest<'static> {
-        TableLockRequest { owner, timeout: Duration::from_millis(20), deadlocked: &never }
+    fn short_request(owner: Owner) -> TableLockRequest<'static> {
+        TableLockRequest { owner, timeout: Duration::from_millis(20), is_deadlocked: &never }
     }
 
-    fn long(owner: Owner) -> TableLockRequest<'static> {
-        TableLockRequest { owner, timeout: Duration::from_secs(10), deadlocked: &never }
+    fn long_request(owner: Owner) -> TableLockRequest<'static> {
+        TableLockRequest { owner, timeout: Duration::from_secs(10), is_deadlocked: &never }
     }
 
     #[tokio::test]
     async fn write_locks_are_shared_and_block_exclusive_lock() -> Result<()> {
         let locks = TableLockManager::default();
-        let one = locks.lock(T, TableLock::Write, &short(1)).await?;
-        let two = locks.lock(T, TableLock::Write, &short(2)).await?;
+        let one = locks.lock(T, TableLock::Write, &short_request(1)).await?;
+        let two = locks.lock(T, TableLock::Write, &short_request(2)).await?;
         assert_eq!(
-            locks.lock(T, TableLock::Exclusive, &short(9)).await.map(|_| ()).map_err(|e| e.kind()),
+            locks.lock(T, TableLock::Exclusive, &short_request(9)).await.map(|_| ()).map_err(|e| e.kind()),
             Err(ErrorKind::LockTimeout)
         );
         // A waiter that has timed out does not block new writers.
-        let three = locks.lock(T, TableLock::Write, &short(3)).await?;
+        let three = locks.lock(T, TableLock::Write, &short_request(3)).await?;
         drop((one, two, three));
-        let exclusive = locks.lock(T, TableLock::Exclusive, &short(9)).await?;
+        let exclusive = locks.lock(T, TableLock::Exclusive, &short_request(9)).await?;
         assert_eq!(
-            locks.lock(T, TableLock::Write, &short(1)).await.map(|_| ()).map_err(|e| e.kind()),
+            locks.lock(T, TableLock::Write, &short_request(1)).await.map(|_| ()).map_err(|e| e.kind()),
             Err(ErrorKind::LockTimeout)
         );
         drop(exclusive);
-        locks.lock(T, TableLock::Write, &short(1)).await?;
+        locks.lock(T, TableLock::Write, &short_request(1)).await?;
         Ok(())
     }
 
     #[tokio::test]
-    async fn the_second_upgrade_is_a_deadlock() -> Result<()> {
+    async fn second_concurrent_upgrade_is_a_deadlock() -> Result<()> {
         let locks = Arc::new(TableLockManager::default());
-        let one = Arc::new(Mutex::new(vec![locks.lock(T, TableLock::Write, &short(1)).await?]));
-        let two = Mutex::new(vec![locks.lock(T, TableLock::Write, &short(2)).await?]);
-        let (g, o) = (locks.clone(), one.clone());
-        let first = tokio::spawn(async move { g.upgrade(&o, T, &long(1)).await });
-        while locks.entry(T).state.lock().waiting.is_empty() {
+        let one = Arc::new(Mutex::new(vec![locks.lock(T, TableLock::Write, &short_request(1)).await?]));
+        let two = Mutex::new(vec![locks.lock(T, TableLock::Write, &short_request(2)).await?]);
+        let (manager, held) = (locks.clone(), one.clone());
+        let first = tokio::spawn(async move { manager.upgrade(&held, T, &long_request(1)).await });
+        while locks.entry(T).state.lock().exclusive_waiters.is_empty() {
             tokio::task::yield_now().await;
         }
-        assert_eq!(locks.upgrade(&two, T, &long(2)).await.map_err(|e| e.kind()), Err(ErrorKind::Deadlock));
+        assert_eq!(locks.upgrade(&two, T, &long_request(2)).await.map_err(|e| e.kind()), Err(ErrorKind::Deadlock));
         two.lock().clear();
         first.await.map_err(|e| Error::internal(e.to_string()))??;
         assert_eq!(one.lock()[0].lock, TableLock::Exclusive);
@@ -367,17 +369,17 @@ mod tests {
     #[tokio::test]
     async fn reports_blockers_and_breaks_cycle() -> Result<()> {
         let locks = Arc::new(TableLockManager::default());
-        let one = locks.lock(T, TableLock::Write, &short(1)).await?;
-        let two = locks.lock(U, TableLock::Write, &short(2)).await?;
-        let g = locks.clone();
-        let waiting = tokio::spawn(async move { g.lock(U, TableLock::Exclusive, &long(1)).await });
+        let one = locks.lock(T, TableLock::Write, &short_request(1)).await?;
+        let two = locks.lock(U, TableLock::Write, &short_request(2)).await?;
+        let manager = locks.clone();
+        let waiting = tokio::spawn(async move { manager.lock(U, TableLock::Exclusive, &long_request(1)).await });
         while locks.blockers(1).is_empty() {
             tokio::task::yield_now().await;
         }
         assert_eq!((locks.blockers(1), locks.blockers(2)), (vec![2], vec![]));
-        let g = locks.clone();
-        let cycle = move || g.blockers(2).contains(&1) && g.blockers(1).contains(&2);
-        let request = TableLockRequest { owner: 2, timeout: Duration::ZERO, deadlocked: &cycle };
+        let manager = locks.clone();
+        let cycle = move || manager.blockers(2).contains(&1) && manager.blockers(1).contains(&2);
+        let request = TableLockRequest { owner: 2, timeout: Duration::ZERO, is_deadlocked: &cycle };
         let rejected = locks.lock(T, TableLock::Exclusive, &request).await;
         assert_eq!(rejected.map(|_| ()).map_err(|e| e.kind()), Err(ErrorKind::Deadlock));
         drop(two);

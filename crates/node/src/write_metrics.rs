@@ -12,8 +12,9 @@ pub(crate) struct WriteMetrics {
 
 impl WriteMetrics {
     pub(crate) fn for_site(site: &str) -> Self {
-        let of = |operation| counter!("database_writes_total", "site" => site.to_owned(), "operation" => operation);
-        WriteMetrics { inserts: of("insert"), updates: of("update"), deletes: of("delete") }
+        let counter_for =
+            |operation| counter!("database_writes_total", "site" => site.to_owned(), "operation" => operation);
+        WriteMetrics { inserts: counter_for("insert"), updates: counter_for("update"), deletes: counter_for("delete") }
     }
 
     pub(crate) fn count(&self, changes: &[RowChange]) {

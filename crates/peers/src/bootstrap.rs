@@ -8,7 +8,7 @@
 //! Invariant: a node creates a cluster on request only if it has been blank (without consensus state) since its process
 //! started, and every node in its join list has reported during that time that it is blank too.
 
-use crate::marks::Marks;
+use crate::marks::HighWaterMarks;
 use crate::wire;
 use atoll_macros::dyn_async;
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId, Result};
@@ -26,14 +26,14 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout for a request to create a cluster. Allows for one status survey at the node that receives the request
 /// and another at the founder.
-const FOUND_TIMEOUT: Duration = Duration::from_secs(10);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize)]
 enum Request {
     /// The response is a [`Status`].
     Status,
     /// Creates the cluster. The response is the result of [`request_cluster_creation`].
-    Found,
+    CreateCluster,
 }
 
 /// A node's bootstrap status.
@@ -70,9 +70,9 @@ pub(crate) async fn status(transport: &dyn Transport, address: &str) -> Result<S
 /// # Errors
 /// Returns transport errors, and the errors of [`Survey::founder`] for that node's join list. The request is safe to
 /// retry.
-pub async fn request_founding(transport: &dyn Transport, address: &str) -> Result<Option<(ClusterId, String)>> {
-    let request = wire::encode(&Request::Found)?;
-    wire::decode(&transport.call(address, Service::Bootstrap, request, FOUND_TIMEOUT).await?)
+pub async fn request_cluster_creation(transport: &dyn Transport, address: &str) -> Result<Option<(ClusterId, String)>> {
+    let request = wire::encode(&Request::CreateCluster)?;
+    wire::decode(&transport.call(address, Service::Bootstrap, request, CREATE_TIMEOUT).await?)
 }
 
 /// The response of each address in a join list.
@@ -102,7 +102,7 @@ impl Survey {
         for (address, status) in &self.0 {
             let status = status.as_ref().map_err(Error::clone)?;
             if status.state != State::Blank {
-                return Err(not_waiting(status.node, address));
+                return Err(not_waiting_error(status.node, address));
             }
             // Two addresses may also resolve to one process, which could hide a node that has data.
             if let Some(other) = nodes.insert(status.node, address.as_str()) {
@@ -137,18 +137,18 @@ impl Survey {
     }
 }
 
-fn not_waiting(node: NodeId, address: &str) -> Error {
+fn not_waiting_error(node: NodeId, address: &str) -> Error {
     Error::new(ErrorKind::NotInPrerequisiteState, format!("node {node} at {address} is not waiting for \"atoll init\""))
         .hint("It may still be starting. Every node needs the same --join list, and none may have --spare.")
 }
 
 /// A node's bootstrap handler. It must be registered for [`Service::Bootstrap`].
 pub struct Bootstrap {
-    me: NodeId,
+    node_id: NodeId,
     address: String,
     join: Vec<String>,
     transport: Arc<dyn Transport>,
-    marks: Arc<Marks>,
+    marks: Arc<HighWaterMarks>,
     is_ready: Box<dyn Fn() -> bool + Send + Sync>,
     /// The channel that wakes [`Bootstrap::wait_for_init`]. Open while that call is awaited.
     waiter: Mutex<Option<oneshot::Sender<()>>>,
@@ -157,15 +157,15 @@ pub struct Bootstrap {
 impl Bootstrap {
     /// Creates the handler for the node that advertises `address`. `is_ready` returns true if the node serves clients.
     pub fn new(
-        me: NodeId,
+        node_id: NodeId,
         address: String,
         join: Vec<String>,
         transport: Arc<dyn Transport>,
-        marks: Arc<Marks>,
+        marks: Arc<HighWaterMarks>,
         is_ready: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Arc<Bootstrap> {
         let waiter = Mutex::default();
-        Arc::new(Bootstrap { me, address, join, transport, marks, is_ready: Box::new(is_ready), waiter })
+        Arc::new(Bootstrap { node_id, address, join, transport, marks, is_ready: Box::new(is_ready), waiter })
     }
 
     /// Reports this node as blank, and returns when it must create the cluster. Call this only on a node without
@@ -182,7 +182,7 @@ impl Bootstrap {
     fn own_status(&self) -> Status {
         // If a cluster contacts this node as one of its members, that cluster exists, even if the join list has none of
         // its nodes.
-        let cluster = self.marks.cluster().or_else(|| self.marks.caller().map(|former| former.id));
+        let cluster = self.marks.cluster().or_else(|| self.marks.contacting_cluster().map(|former| former.id));
         let is_waiting = self.waiter.lock().as_ref().is_some_and(|waiter| !waiter.is_closed());
         let state = match cluster {
             Some(cluster) if (self.is_ready)() => State::Ready(cluster),
@@ -190,33 +190,33 @@ impl Bootstrap {
             None if is_waiting => State::Blank,
             None => State::Busy,
         };
-        Status { node: self.me, address: self.address.clone(), state }
+        Status { node: self.node_id, address: self.address.clone(), state }
     }
 
     /// Surveys the join list and this node, which the list may omit or contain under another name.
     async fn survey(&self) -> Survey {
         let others: Vec<String> = self.join.iter().filter(|address| **address != self.address).cloned().collect();
         let mut survey = Survey::take(&*self.transport, &others).await;
-        if !survey.has_reached(self.me, &self.address) || self.join.contains(&self.address) {
+        if !survey.has_reached(self.node_id, &self.address) || self.join.contains(&self.address) {
             survey.0.push((self.address.clone(), Ok(self.own_status())));
         }
         survey
     }
 
-    async fn found(&self) -> Result<Option<(ClusterId, String)>> {
+    async fn handle_create_cluster(&self) -> Result<Option<(ClusterId, String)>> {
         let survey = self.survey().await;
         if let Some((cluster, address)) = survey.cluster() {
             return Ok(Some((cluster, address.to_owned())));
         }
         let (founder, address) = survey.founder()?;
-        if founder != self.me {
+        if founder != self.node_id {
             // Each forward goes to a lower ID, so the request cannot loop.
-            return request_founding(&*self.transport, address).await;
+            return request_cluster_creation(&*self.transport, address).await;
         }
         let waiter = self.waiter.lock().take();
         match waiter.map(|waiter| waiter.send(())) {
             Some(Ok(())) => Ok(None),
-            _ => Err(not_waiting(self.me, &self.address)),
+            _ => Err(not_waiting_error(self.node_id, &self.address)),
         }
     }
 }
@@ -226,7 +226,7 @@ impl RpcHandler for Bootstrap {
     async fn handle_call(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
         match wire::decode::<Request>(&request)? {
             Request::Status => wire::encode(&self.own_status()),
-            Request::Found => wire::encode(&self.found().await?),
+            Request::CreateCluster => wire::encode(&self.handle_create_cluster().await?),
         }
     }
 }
@@ -237,8 +237,8 @@ mod tests {
 
     /// Builds a survey. `None` stands for a node that does not respond.
     fn survey(nodes: &[(u16, Option<State>)]) -> Survey {
-        let entry = |(at, (node, state)): (usize, &(u16, Option<State>))| {
-            let address = format!("host{at}:7433");
+        let entry = |(index, (node, state)): (usize, &(u16, Option<State>))| {
+            let address = format!("host{index}:7433");
             let status = state.map(|state| Status { node: NodeId(*node), address: address.clone(), state });
             (address, status.ok_or_else(|| Error::new(ErrorKind::SiteUnavailable, "no response")))
         };

@@ -90,9 +90,9 @@ impl Drop for Alarm {
 
 async fn run<D: Driver>(driver: Weak<D>, clock: Clock, changed: Arc<Notify>) {
     loop {
-        let Some(at) = driver.upgrade().map(|driver| driver.wake_at()) else { return };
+        let Some(wake_time) = driver.upgrade().map(|driver| driver.wake_at()) else { return };
         tokio::select! {
-            () = clock.until(at) => {}
+            () = clock.until(wake_time) => {}
             () = changed.notified() => continue,
         }
         let Some(driver) = driver.upgrade() else { return };

@@ -13,14 +13,14 @@ use serde::de::DeserializeOwned;
 
 /// The newest and the oldest supported format version.
 const VERSION: u8 = 2;
-const FIRST: u8 = 1;
+const MIN_VERSION: u8 = 1;
 
 /// Encodes a value that every version can decode.
 ///
 /// # Errors
 /// Returns `Internal` if `postcard` cannot serialize the value.
 pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes> {
-    encode_since(FIRST, value)
+    encode_since(MIN_VERSION, value)
 }
 
 /// Encodes a value that uses a variant introduced in `version`.
@@ -38,10 +38,10 @@ pub(crate) fn encode_since(version: u8, value: &impl Serialize) -> Result<Bytes>
 /// Returns `NotSupported` for a later version, and `ProtocolViolation` for malformed data.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     match bytes.split_first() {
-        Some((FIRST..=VERSION, rest)) => postcard::from_bytes(rest)
+        Some((MIN_VERSION..=VERSION, rest)) => postcard::from_bytes(rest)
             .map_err(|error| Error::new(ErrorKind::ProtocolViolation, format!("malformed message: {error}"))),
         Some((version, _)) => Err(Error::unsupported(format!(
-            "message version {version} is not supported: this node supports versions {FIRST} to {VERSION}"
+            "message version {version} is not supported: this node supports versions {MIN_VERSION} to {VERSION}"
         ))
         .hint("Upgrade this node.")),
         None => Err(Error::new(ErrorKind::ProtocolViolation, "message is empty")),
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn rejects_later_versions_and_malformed_data() -> Result<()> {
-        for version in FIRST..=VERSION {
+        for version in MIN_VERSION..=VERSION {
             let bytes = encode_since(version, &("one", 2_u64))?;
             assert_eq!(decode::<(String, u64)>(&bytes)?, ("one".to_owned(), 2));
         }

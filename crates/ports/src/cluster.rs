@@ -74,16 +74,16 @@ pub struct NodeInfo {
     /// The node's ID.
     pub node: NodeId,
     /// True if this is the local node.
-    pub is_this: bool,
+    pub is_local: bool,
     /// The address at which other nodes reach it.
     pub address: String,
     /// The failure detector's verdict: `alive`, `suspect`, `down` or `left`.
     pub state: &'static str,
     /// The epoch in which the node is the coordinator, which manages cross-node locks, recovery and backfills. `None`
     /// if the node is not the coordinator.
-    pub coordinates: Option<u64>,
+    pub coordinator_epoch: Option<u64>,
     /// True if the node is the Raft leader of the replicated catalog.
-    pub leads: bool,
+    pub is_raft_leader: bool,
     /// The number of catalog log entries that the node has yet to receive, as last reported by the leader. `None` if it
     /// cannot reach the leader.
     pub lag: Option<u64>,
@@ -123,7 +123,7 @@ pub struct MoveRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebalanceRequest {
     /// The node to drain, or `None` to balance all nodes.
-    pub leaving: Option<NodeId>,
+    pub drained_node: Option<NodeId>,
     /// True if the drained node is then removed from the cluster.
     pub remove: bool,
     /// True if the call waits for completion.
@@ -150,7 +150,7 @@ pub struct MoveInfo {
     /// The number of rows that had to be written.
     pub rows_written: u64,
     /// The start time, in microseconds since the Unix epoch.
-    pub began: Option<i64>,
+    pub started_at: Option<i64>,
     /// The last error that delayed or ended the backfill.
     pub last_error: Option<String>,
 }
@@ -169,7 +169,7 @@ pub struct TransactionInfo {
     /// The participants that have not yet applied the decision.
     pub pending: Vec<String>,
     /// The start time of the transaction, or of its commit if only that is known, in microseconds since the Unix epoch.
-    pub began: Option<i64>,
+    pub started_at: Option<i64>,
     /// The isolation level.
     pub isolation: Option<Isolation>,
     /// True if the transaction has written anything.
@@ -242,9 +242,9 @@ pub struct EndedTransaction {
     /// The participating sites. All embedded sites count as one.
     pub participants: Vec<String>,
     /// The time at which its commit started, in microseconds since the Unix epoch.
-    pub began: Option<i64>,
+    pub started_at: Option<i64>,
     /// The time at which the last participant applied the decision.
-    pub ended: i64,
+    pub ended_at: i64,
     /// The reason for a rollback, or a note on how the transaction was resolved.
     pub reason: Option<String>,
     /// The cluster-wide commit timestamp. If one commit finished before another began, or both wrote the same row, the

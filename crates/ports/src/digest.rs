@@ -52,23 +52,23 @@ impl Digest {
 
 /// Appends a row's canonical text, given the type and value of each column.
 pub fn write_canonical<'a>(values: impl IntoIterator<Item = (&'a SqlType, &'a Value)>, out: &mut Vec<u8>) {
-    let mut written = vec![];
+    let mut buffer = vec![];
     for (ty, value) in values {
-        written.clear();
+        buffer.clear();
         match (ty, value) {
             (_, Value::Null) => {
                 out.push(b'N');
                 continue;
             }
-            (SqlType::Char(_), Value::Text(unpadded)) => written.extend_from_slice(unpadded.as_bytes()),
+            (SqlType::Char(_), Value::Text(unpadded)) => buffer.extend_from_slice(unpadded.as_bytes()),
             (SqlType::Float4 | SqlType::Float8 | SqlType::Array(_), value) => {
-                text::write(ty, &without_negative_zero(value), &mut written);
+                text::write(ty, &without_negative_zero(value), &mut buffer);
             }
-            (ty, value) => text::write(ty, value, &mut written),
+            (ty, value) => text::write(ty, value, &mut buffer),
         }
-        text::write_int(written.len(), out);
+        text::write_int(buffer.len(), out);
         out.push(b':');
-        out.extend_from_slice(&written);
+        out.extend_from_slice(&buffer);
     }
 }
 
@@ -84,9 +84,9 @@ fn without_negative_zero(value: &Value) -> Value {
 }
 
 /// Returns a request that scans all columns in a primary key range.
-pub fn whole_rows(at: &Replica, range: &KeyRange) -> ScanRequest {
+pub fn whole_rows(replica: &Replica, range: &KeyRange) -> ScanRequest {
     ScanRequest {
-        columns: (0..at.table.columns.len()).collect(),
+        columns: (0..replica.table.columns.len()).collect(),
         index: None,
         range: range.clone(),
         reverse: false,
@@ -99,8 +99,8 @@ pub fn whole_rows(at: &Replica, range: &KeyRange) -> ScanRequest {
 ///
 /// # Errors
 /// Any error from the scan.
-pub async fn of_scan(at: &Replica, mut batches: BatchStream) -> Result<Digest> {
-    let types: Vec<&SqlType> = at.table.columns.iter().map(|column| &column.ty).collect();
+pub async fn of_scan(replica: &Replica, mut batches: BatchStream) -> Result<Digest> {
+    let types: Vec<&SqlType> = replica.table.columns.iter().map(|column| &column.ty).collect();
     let (mut digest, mut canonical) = (Digest::default(), vec![]);
     while let Some(batch) = batches.try_next().await? {
         for row in 0..batch.num_rows() {
@@ -139,15 +139,15 @@ mod tests {
 
     #[test]
     fn the_order_of_rows_does_not_matter() {
-        let of = |rows: &[&str]| {
+        let digest_of = |rows: &[&str]| {
             let mut digest = Digest::default();
             rows.iter().for_each(|row| digest.add(row.as_bytes()));
             digest
         };
-        assert_eq!(of(&["1:a", "1:b"]), of(&["1:b", "1:a"]));
-        assert_ne!(of(&["1:a", "1:b"]), of(&["1:a", "1:c"]));
-        assert_ne!(of(&["1:a", "1:a"]), of(&["1:a"]));
+        assert_eq!(digest_of(&["1:a", "1:b"]), digest_of(&["1:b", "1:a"]));
+        assert_ne!(digest_of(&["1:a", "1:b"]), digest_of(&["1:a", "1:c"]));
+        assert_ne!(digest_of(&["1:a", "1:a"]), digest_of(&["1:a"]));
         // The first 15 digits of the output of sha256sum.
-        assert_eq!(of(&["abc"]), Digest { rows: 1, sum: 0x0ba7_816b_f8f0_1cfe });
+        assert_eq!(digest_of(&["abc"]), Digest { rows: 1, sum: 0x0ba7_816b_f8f0_1cfe });
     }
 }

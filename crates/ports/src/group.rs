@@ -111,7 +111,7 @@ pub struct GroupElection {
     /// The election policy that was used.
     pub policy: String,
     /// The previous leader.
-    pub before: Option<String>,
+    pub previous_leader: Option<String>,
     /// The new leader.
     pub leader: String,
     /// Each member with its score, or the reason why it was not eligible.

@@ -26,74 +26,79 @@ pub type LostUpdateIter = Box<dyn Iterator<Item = Result<(DiscardedWrite, u64)>>
 #[expect(clippy::missing_errors_doc, reason = "the trait documents the errors of all methods")]
 pub trait LeaderlessStore: Send + Sync {
     /// Returns a timestamp since which the replica has not changed.
-    fn unchanged_since(&self, at: &Replica) -> Result<u64>;
+    fn unchanged_since(&self, replica: &Replica) -> Result<u64>;
 
     /// Returns a replica's progress and the timestamp at which it was read.
-    fn progress(&self, at: &Replica) -> Result<(ReplicaProgress, u64)>;
+    fn progress(&self, replica: &Replica) -> Result<(ReplicaProgress, u64)>;
 
     /// Returns true if the given clock covers a commit that originated on this replica but that the replica has lost.
-    fn has_lost(&self, at: &Replica, peer_clock: &Clock) -> Result<bool>;
+    fn has_lost(&self, replica: &Replica, peer_clock: &Clock) -> Result<bool>;
 
     /// Starts a transfer from a replica. Returns `None` if the requester needs data that has been purged here and must
     /// be rebuilt from scratch.
-    fn send(&self, at: &Replica, request: &TransferRequest) -> Result<Option<(TransferHeader, TransferChunks)>>;
+    fn send(&self, replica: &Replica, request: &TransferRequest) -> Result<Option<(TransferHeader, TransferChunks)>>;
 
     /// Durably applies the next chunk of a transfer. Can also fail with `SerializationFailure` or `LockTimeout`, after
     /// which the caller must request a new transfer.
     async fn merge(
         &self,
-        at: &Replica,
+        replica: &Replica,
         request: &TransferRequest,
         header: &TransferHeader,
         chunk: TransferChunk,
     ) -> Result<()>;
 
     /// Purges log entries and tombstones. Returns false if some tombstones remain for a later call.
-    async fn collect_garbage(&self, at: &Replica, bounds: &GcBounds) -> Result<bool>;
+    async fn collect_garbage(&self, replica: &Replica, bounds: &GcBounds) -> Result<bool>;
 
     /// Marks a replica as invalid.
-    async fn mark_void(&self, at: &Replica) -> Result<()>;
+    async fn mark_invalid(&self, replica: &Replica) -> Result<()>;
 
     /// Marks a replica as invalid and empties it, for a backfill from a replica with the clock `source`. Writes that
     /// only this replica had become lost updates.
-    async fn clear(&self, at: &Replica, source: &Clock) -> Result<()>;
+    async fn clear(&self, replica: &Replica, source: &Clock) -> Result<()>;
 
     /// Deletes all data of a stand-in.
-    async fn discard(&self, at: &Replica) -> Result<()>;
+    async fn discard(&self, replica: &Replica) -> Result<()>;
 
     /// Records the rows loaded by a split or merge, if any, in the replica's clock. Returns false if the caller should
     /// retry later.
-    async fn register_base_rows(&self, at: &Replica) -> Result<bool>;
+    async fn register_base_rows(&self, replica: &Replica) -> Result<bool>;
 
     /// Returns true if a stale replica has local writes that it can preserve by catching up from `source`.
-    fn can_resume(&self, at: &Replica, source: &ReplicaProgress) -> Result<bool>;
+    fn can_resume(&self, replica: &Replica, source: &ReplicaProgress) -> Result<bool>;
 
     /// Marks a stale replica as valid after it has caught up without being emptied. See
     /// [`LeaderlessStore::can_resume`].
-    async fn mark_valid(&self, at: &Replica) -> Result<()>;
+    async fn mark_valid(&self, replica: &Replica) -> Result<()>;
 
     /// Starts a transfer of all rows of a replica, even if it is invalid.
-    fn send_stale(&self, at: &Replica) -> Result<(TransferHeader, TransferChunks)>;
+    fn send_stale(&self, replica: &Replica) -> Result<(TransferHeader, TransferChunks)>;
 
     /// Declares an invalid replica complete with the rows that it has.
-    async fn accept_loss(&self, at: &Replica) -> Result<()>;
+    async fn accept_loss(&self, replica: &Replica) -> Result<()>;
 
     /// Returns the next batch of a replica's request records after the key `after`, which is initially empty. Returns
     /// an empty batch at the end.
-    fn requests(&self, at: &Replica, after: &[u8]) -> Result<Vec<RequestRecord>>;
+    fn requests(&self, replica: &Replica, after: &[u8]) -> Result<Vec<RequestRecord>>;
 
     /// Durably stores the request records of a source fragment in a replica of its target fragment.
-    async fn inherit_requests(&self, at: &Replica, records: &[RequestRecord]) -> Result<()>;
+    async fn import_requests(&self, replica: &Replica, records: &[RequestRecord]) -> Result<()>;
 
     /// Returns the number of tombstones in a replica.
-    fn tombstones(&self, at: &Replica) -> Result<u64>;
+    fn tombstones(&self, replica: &Replica) -> Result<u64>;
 
     /// Returns the lost updates that the replica's site has recorded for its table.
-    fn losses(&self, at: &Replica) -> Result<LostUpdateIter>;
+    fn losses(&self, replica: &Replica) -> Result<LostUpdateIter>;
 
     /// Deletes a site's expired request and lost-update records, and all such records of tables not in `tables`.
     /// `replicated_until` holds, for each replica on the site, the time up to which all other replicas have its data.
-    async fn expire(&self, site: SiteId, tables: &[RelationId], shared: &HashMap<FragmentId, u64>) -> Result<()>;
+    async fn expire(
+        &self,
+        site: SiteId,
+        tables: &[RelationId],
+        replicated_until: &HashMap<FragmentId, u64>,
+    ) -> Result<()>;
 }
 
 /// The number of acknowledgements that a write had when it completed.
@@ -117,7 +122,7 @@ pub struct ObservedState {
     /// An upper bound on the changes that the session has observed.
     pub clock: Clock,
     /// A replica that is known to have all of those changes.
-    pub at: Option<SiteId>,
+    pub covering_site: Option<SiteId>,
 }
 
 /// The changes to leaderless tables that a session has read or written. Its transactions update the clock and only use
@@ -128,7 +133,7 @@ pub struct SessionClock(Mutex<SessionClockState>);
 #[derive(Debug, Default)]
 struct SessionClockState {
     seen: BTreeMap<FragmentId, ObservedState>,
-    achieved: Option<AckCount>,
+    ack_count: Option<AckCount>,
 }
 
 impl SessionClock {
@@ -147,13 +152,13 @@ impl SessionClock {
 
     /// Records that the session has observed `clock`. `covering_site` is the site of a replica that covers it, if
     /// known.
-    pub fn observe(&self, fragment: FragmentId, clock: &Clock, at: Option<SiteId>) {
+    pub fn observe(&self, fragment: FragmentId, clock: &Clock, covering_site: Option<SiteId>) {
         let mut state = self.lock_state();
         let seen = state.seen.entry(fragment).or_default();
-        if at.is_some() && clock.covers(&seen.clock) {
-            seen.at = at;
+        if covering_site.is_some() && clock.covers(&seen.clock) {
+            seen.covering_site = covering_site;
         } else if !seen.clock.covers(clock) {
-            seen.at = None;
+            seen.covering_site = None;
         }
         seen.clock.join(clock);
     }
@@ -164,33 +169,33 @@ impl SessionClock {
     }
 
     /// Removes the entries that all replicas already cover.
-    pub fn prune(&self, is_everywhere: impl Fn(FragmentId, &Clock) -> bool) {
-        self.lock_state().seen.retain(|fragment, seen| !is_everywhere(*fragment, &seen.clock));
+    pub fn prune(&self, is_fully_replicated: impl Fn(FragmentId, &Clock) -> bool) {
+        self.lock_state().seen.retain(|fragment, seen| !is_fully_replicated(*fragment, &seen.clock));
     }
 
     /// Returns the lowest acknowledgement count of any fragment in the session's last writing commit, or `None` if it
     /// wrote to no leaderless table.
-    pub fn achieved(&self) -> Option<AckCount> {
-        self.lock_state().achieved
+    pub fn ack_count(&self) -> Option<AckCount> {
+        self.lock_state().ack_count
     }
 
     /// Records the acknowledgement count of a writing commit.
-    pub fn set_ack_count(&self, achieved: Option<AckCount>) {
-        self.lock_state().achieved = achieved;
+    pub fn set_ack_count(&self, ack_count: Option<AckCount>) {
+        self.lock_state().ack_count = ack_count;
     }
 
     /// Serializes the clock as `fragment.site.position.site.position-fragment…`, with hexadecimal numbers.
     pub fn text(&self) -> String {
-        let of = |(fragment, seen): (&FragmentId, &ObservedState)| {
+        let format_entry = |(fragment, seen): (&FragmentId, &ObservedState)| {
             let positions = seen.clock.iter().map(|(site, position)| format!(".{:x}.{position:x}", site.0));
             positions.fold(format!("{:x}", fragment.0), |text, position| text + &position)
         };
-        self.lock_state().seen.iter().map(of).collect::<Vec<_>>().join("-")
+        self.lock_state().seen.iter().map(format_entry).collect::<Vec<_>>().join("-")
     }
 
     /// Parses the output of [`SessionClock::text`]. Returns `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Vec<(FragmentId, Clock)>> {
-        let of = |part: &str| {
+        let parse_entry = |part: &str| {
             let numbers: Vec<u64> = part.split('.').map(|n| u64::from_str_radix(n, 16).ok()).collect::<Option<_>>()?;
             let (fragment, positions) =
                 numbers.split_first().filter(|(_, rest)| !rest.is_empty() && rest.len() % 2 == 0)?;
@@ -198,7 +203,7 @@ impl SessionClock {
             Some((FragmentId((*fragment).try_into().ok()?), clock.collect::<Option<_>>()?))
         };
         let parts = text.split('-').filter(|_| !text.is_empty());
-        parts.map(of).collect::<Option<Vec<_>>>().filter(|all| all.len() <= Self::MAX_FRAGMENTS)
+        parts.map(parse_entry).collect::<Option<Vec<_>>>().filter(|all| all.len() <= Self::MAX_FRAGMENTS)
     }
 }
 
@@ -210,7 +215,7 @@ pub struct LeaderlessReplicaInfo {
     /// The replica's site.
     pub site: SiteId,
     /// The replica's current or last reported progress.
-    pub standing: ReplicaProgress,
+    pub progress: ReplicaProgress,
     /// The replica's counters, or `None` if its node does not respond.
     pub counts: Option<ReplicaCounters>,
 }
@@ -232,5 +237,5 @@ pub struct LostUpdate {
     /// The discarded write.
     pub loss: DiscardedWrite,
     /// The time at which it was detected, in microseconds since the Unix epoch.
-    pub noticed: u64,
+    pub detected_at: u64,
 }

@@ -49,5 +49,5 @@ pub struct ObjectEntry {
     /// The object's name.
     pub name: String,
     /// The time at which it was written, in microseconds since the Unix epoch.
-    pub written: i64,
+    pub written_at: i64,
 }

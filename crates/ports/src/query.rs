@@ -39,7 +39,7 @@ pub struct Source<R = Replica> {
     /// The replica to read.
     pub replica: R,
     /// Additional fragments of the same table to read. Only used with sites that can scan several fragments at once.
-    pub beside: Vec<FragmentId>,
+    pub extra_fragments: Vec<FragmentId>,
     /// The join with the preceding sources.
     pub join: SourceJoin,
 }
@@ -47,7 +47,7 @@ pub struct Source<R = Replica> {
 impl Source {
     /// Returns all fragments that the source reads.
     pub fn fragments(&self) -> impl Iterator<Item = FragmentId> {
-        std::iter::once(self.replica.fragment).chain(self.beside.iter().copied())
+        std::iter::once(self.replica.fragment).chain(self.extra_fragments.iter().copied())
     }
 }
 
@@ -58,7 +58,8 @@ impl<R> SiteQuery<R> {
     /// Returns the first error from `map`.
     pub fn map_replicas<S, E>(self, mut map: impl FnMut(R) -> Result<S, E>) -> Result<SiteQuery<S>, E> {
         let SiteQuery { sources, filter, group, having, outputs, order, offset, limit, batch_size } = self;
-        let source = |Source { replica, beside, join }| Ok(Source { replica: map(replica)?, beside, join });
+        let source =
+            |Source { replica, extra_fragments, join }| Ok(Source { replica: map(replica)?, extra_fragments, join });
         let sources = sources.into_iter().map(source).collect::<Result<_, E>>()?;
         Ok(SiteQuery { sources, filter, group, having, outputs, order, offset, limit, batch_size })
     }

@@ -13,17 +13,17 @@ use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value};
 ///
 /// # Errors
 /// `Internal` if the array has a different Arrow type.
-pub fn value_at(array: &ArrayRef, at: usize, ty: &SqlType) -> Result<Value> {
-    if array.is_null(at) {
+pub fn value_at(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
+    if array.is_null(index) {
         return Ok(Value::Null);
     }
     macro_rules! primitive {
         ($arrow:ty, $variant:ident) => {
-            array.as_primitive_opt::<$arrow>().map(|a| Value::$variant(a.value(at)))
+            array.as_primitive_opt::<$arrow>().map(|a| Value::$variant(a.value(index)))
         };
     }
     let value = match ty {
-        SqlType::Bool => array.as_boolean_opt().map(|a| Value::Bool(a.value(at))),
+        SqlType::Bool => array.as_boolean_opt().map(|a| Value::Bool(a.value(index))),
         SqlType::Int2 => primitive!(Int16Type, Int2),
         SqlType::Int4 => primitive!(Int32Type, Int4),
         SqlType::Int8 => primitive!(Int64Type, Int8),
@@ -31,26 +31,26 @@ pub fn value_at(array: &ArrayRef, at: usize, ty: &SqlType) -> Result<Value> {
         SqlType::Float8 => primitive!(Float64Type, Float8),
         SqlType::Numeric(limits) => array
             .as_primitive_opt::<Decimal128Type>()
-            .map(|a| Value::Numeric(a.value(at), limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s))),
+            .map(|a| Value::Numeric(a.value(index), limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s))),
         SqlType::Text
         | SqlType::Varchar(_)
         | SqlType::Char(_)
         | SqlType::Uuid
         | SqlType::Json
         | SqlType::Jsonb
-        | SqlType::Inet => array.as_string_opt::<i32>().map(|a| Value::Text(a.value(at).to_owned())),
-        SqlType::Bytea => array.as_binary_opt::<i32>().map(|a| Value::Bytea(a.value(at).to_vec())),
+        | SqlType::Inet => array.as_string_opt::<i32>().map(|a| Value::Text(a.value(index).to_owned())),
+        SqlType::Bytea => array.as_binary_opt::<i32>().map(|a| Value::Bytea(a.value(index).to_vec())),
         SqlType::Date => primitive!(Date32Type, Date),
         SqlType::Time(_) => primitive!(Time64MicrosecondType, Time),
         SqlType::Timestamp(_) => primitive!(TimestampMicrosecondType, Timestamp),
         SqlType::TimestampTz(_) => primitive!(TimestampMicrosecondType, TimestampTz),
         SqlType::Interval => array.as_primitive_opt::<IntervalMonthDayNanoType>().map(|a| {
-            let IntervalMonthDayNano { months, days, nanoseconds } = a.value(at);
+            let IntervalMonthDayNano { months, days, nanoseconds } = a.value(index);
             Value::Text(Interval { months, days, micros: nanoseconds / 1000 }.to_string())
         }),
         SqlType::Array(item) => match array.as_list_opt::<i32>() {
             Some(list) => {
-                let items = list.value(at);
+                let items = list.value(index);
                 Some(Value::Array((0..items.len()).map(|i| value_at(&items, i, item)).collect::<Result<_>>()?))
             }
             None => None,

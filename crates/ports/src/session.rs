@@ -44,7 +44,7 @@ pub trait Database: Send + Sync {
     ///
     /// # Errors
     /// As [`Services::objects`](crate::services::Services::objects).
-    fn objects(&self, _of: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>> {
+    fn objects(&self, _store: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>> {
         Err(Error::unsupported("blobs are not supported"))
     }
 
@@ -65,15 +65,15 @@ pub struct ConsumerMetrics {
     /// The consumer's name.
     pub name: String,
     /// The estimated number of pending events, once it is known.
-    pub waiting: Option<u64>,
+    pub pending: Option<u64>,
     /// The age of the oldest pending event, once it is known.
     pub lag_seconds: Option<f64>,
     /// True while an error keeps the consumer from making progress.
     pub failing: bool,
     /// Events that were processed on this node.
-    pub done: u64,
+    pub processed: u64,
     /// Events that were dead-lettered on this node.
-    pub rejected: u64,
+    pub dead_lettered: u64,
 }
 
 /// Selects an object store.
@@ -160,7 +160,7 @@ pub trait Session: Send {
     async fn prepare(&mut self, statement: Parsed, param_types: &[Option<SqlType>]) -> Result<Arc<Prepared>>;
 
     /// Registers or, for `None`, removes the client's name for a prepared statement, for display in system views.
-    fn name_statement(&mut self, _name: &str, _prepared: Option<&Arc<Prepared>>) {}
+    fn set_statement_name(&mut self, _name: &str, _prepared: Option<&Arc<Prepared>>) {}
 
     /// Executes a prepared statement. `params[i]` is NULL or has the type `prepared.param_types[i]`.
     ///

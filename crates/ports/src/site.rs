@@ -57,8 +57,8 @@ impl PreparedName {
     /// `Internal` if the name is invalid.
     pub fn new(name: impl Into<String>) -> Result<Self> {
         let name = name.into();
-        let fits = |b: u8| b.is_ascii_alphanumeric() || b"_.:-".contains(&b);
-        let is_valid = name.starts_with(Self::PREFIX) && name.len() <= Self::MAX_LENGTH && name.bytes().all(fits);
+        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"_.:-".contains(&b);
+        let is_valid = name.starts_with(Self::PREFIX) && name.len() <= Self::MAX_LENGTH && name.bytes().all(is_allowed);
         if is_valid {
             Ok(PreparedName(name))
         } else {
@@ -134,9 +134,9 @@ pub trait Site: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// As [`Branch::get`].
-    async fn read(&self, at: &Replica, key: &[Value], _wanted: &[usize]) -> Result<Option<Row>> {
+    async fn read(&self, replica: &Replica, key: &[Value], _projection: &[usize]) -> Result<Option<Row>> {
         let options = BranchOptions { read_only: true, ..BranchOptions::default() };
-        self.begin(options).await?.get(at, key).await
+        self.begin(options).await?.get(replica, key).await
     }
 
     /// Returns the approximate round-trip time to the site, if measured.
@@ -206,7 +206,7 @@ pub trait Site: Send + Sync + fmt::Debug {
     /// `SiteUnavailable`.
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
         let names = self.in_doubt().await?;
-        Ok(names.into_iter().map(|name| PreparedBranch { name, since: None }).collect())
+        Ok(names.into_iter().map(|name| PreparedBranch { name, prepared_at: None }).collect())
     }
 
     /// Durably commits or rolls back a prepared branch. All later snapshots include its committed writes.
@@ -238,7 +238,7 @@ pub trait Site: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// `NotInPrerequisiteState` if the table has triggers or foreign keys or is referenced by one. `SiteUnavailable`.
-    async fn check_member_table(&self, _at: &Replica) -> Result<()> {
+    async fn check_member_table(&self, _replica: &Replica) -> Result<()> {
         Ok(())
     }
 
@@ -256,8 +256,8 @@ pub trait Site: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// `SiteUnavailable`.
-    async fn read_mark(&self, _name: &str) -> Result<StoredMark> {
-        Ok(StoredMark::Inaccessible)
+    async fn read_ownership_marker(&self, _name: &str) -> Result<StoredOwnershipMarker> {
+        Ok(StoredOwnershipMarker::Inaccessible)
     }
 
     /// Atomically and durably replaces the marker `old` (`None` for no marker) with `new`. Returns false if the site
@@ -265,14 +265,14 @@ pub trait Site: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// `InsufficientPrivilege`, or `SiteUnavailable`, after which the marker may have been replaced.
-    async fn swap_mark(&self, _name: &str, _old: Option<&str>, _new: &str) -> Result<bool> {
+    async fn swap_ownership_marker(&self, _name: &str, _old: Option<&str>, _new: &str) -> Result<bool> {
         Err(Error::unsupported("ownership markers are not supported by this site engine"))
     }
 }
 
-/// The result of [`Site::read_mark`].
+/// The result of [`Site::read_ownership_marker`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum StoredMark {
+pub enum StoredOwnershipMarker {
     /// The site holds this marker.
     Present(String),
     /// The site holds no marker with that name.
@@ -296,7 +296,7 @@ pub struct PreparedBranch {
     /// The branch's name.
     pub name: PreparedName,
     /// The time at which it was prepared, in microseconds since the Unix epoch, if the engine reports it.
-    pub since: Option<i64>,
+    pub prepared_at: Option<i64>,
 }
 
 /// A table in an external database, as described by that database's catalog.
@@ -320,7 +320,7 @@ pub struct SiteColumn {
     /// The corresponding Atoll type, if there is one.
     pub ty: Option<SqlType>,
     /// The type's name in the external database.
-    pub declared: String,
+    pub declared_type: String,
     /// NOT NULL.
     pub not_null: bool,
     /// The default expression, in the site's SQL dialect.
@@ -335,7 +335,7 @@ pub struct SiteColumn {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FinishOutcome {
     /// The branch existed and was resolved as requested.
-    Now,
+    Resolved,
     /// No such branch exists. It was already resolved or never prepared.
     Missing,
 }
@@ -416,5 +416,5 @@ pub struct FragmentStatistics {
     /// The size of the rows in bytes, excluding index entries.
     pub bytes: u64,
     /// A number that increases with every commit that writes to the fragment. Equal values imply equal contents.
-    pub modifications: u64,
+    pub change_version: u64,
 }

@@ -14,7 +14,7 @@ pub trait Splitter: Send + Sync {
     ///
     /// # Errors
     /// Any error from [`Catalog::apply`](atoll_model::Catalog::apply), or the error that aborted the repartition.
-    async fn reshape(&self, table: &str, reshape: RepartitionOp) -> Result<()>;
+    async fn repartition(&self, table: &str, operation: RepartitionOp) -> Result<()>;
 
     /// Splits the currently hot fragments of a table and its co-located tables, or of all tables.
     ///

@@ -68,7 +68,7 @@ pub enum Service {
     /// The node's replicas of leaderless tables.
     Leaderless,
     /// The high-water marks of the nodes' stores.
-    Marks,
+    HighWaterMarks,
     /// Checking whether the node belongs to a cluster, and creating a new one.
     Bootstrap,
 }
@@ -84,7 +84,7 @@ impl Service {
         Service::Detours,
         Service::Groups,
         Service::Leaderless,
-        Service::Marks,
+        Service::HighWaterMarks,
         Service::Bootstrap,
     ];
 
@@ -99,7 +99,7 @@ impl Service {
             Service::Detours => "detours",
             Service::Groups => "groups",
             Service::Leaderless => "leaderless",
-            Service::Marks => "marks",
+            Service::HighWaterMarks => "marks",
             Service::Bootstrap => "bootstrap",
         }
     }
@@ -258,10 +258,10 @@ impl RpcStream {
     /// Creates both ends of a new stream. A transport gives one end to the application and forwards the messages of the
     /// other.
     pub fn pair() -> (RpcStream, RpcStream) {
-        let (there, from_here) = mpsc::channel(STREAM_BUFFER_MESSAGES);
-        let (here, from_there) = mpsc::channel(STREAM_BUFFER_MESSAGES);
+        let (first_sender, second_receiver) = mpsc::channel(STREAM_BUFFER_MESSAGES);
+        let (second_sender, first_receiver) = mpsc::channel(STREAM_BUFFER_MESSAGES);
         let end = |out, into| RpcStream { outgoing: Outgoing(out), incoming: Incoming(into) };
-        (end(there, from_there), end(here, from_here))
+        (end(first_sender, first_receiver), end(second_sender, second_receiver))
     }
 }
 

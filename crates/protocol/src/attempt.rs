@@ -16,34 +16,34 @@ pub(crate) struct Attempt {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AttemptState {
     /// The request is in flight and counts as lost if there is no response by the deadline.
-    InFlight { by: Time },
+    InFlight { deadline: Time },
     /// The request failed and is retried at the given time.
-    Retry { at: Time },
+    Retry { retry_at: Time },
 }
 
 impl Attempt {
     /// Creates the state of a request that was just sent for the first time.
     pub(crate) fn sent(now: Time, timeout: Duration) -> Self {
-        Attempt { failures: 0, state: AttemptState::InFlight { by: now + timeout } }
+        Attempt { failures: 0, state: AttemptState::InFlight { deadline: now + timeout } }
     }
 
     /// Records that the request in flight will get no response, and schedules a retry.
     pub(crate) fn record_failure(&mut self, now: Time, retry: Backoff) {
         if let AttemptState::InFlight { .. } = self.state {
             self.failures = self.failures.saturating_add(1);
-            self.state = AttemptState::Retry { at: now + retry.after(self.failures) };
+            self.state = AttemptState::Retry { retry_at: now + retry.after(self.failures) };
         }
     }
 
     /// Returns true if the request must be resent now, and if so marks it as sent.
     pub(crate) fn poll(&mut self, now: Time, timeout: Duration, retry: Backoff) -> bool {
         match self.state {
-            AttemptState::InFlight { by } if by <= now => {
+            AttemptState::InFlight { deadline } if deadline <= now => {
                 self.record_failure(now, retry);
                 false
             }
-            AttemptState::Retry { at } if at <= now => {
-                self.state = AttemptState::InFlight { by: now + timeout };
+            AttemptState::Retry { retry_at } if retry_at <= now => {
+                self.state = AttemptState::InFlight { deadline: now + timeout };
                 true
             }
             _ => false,
@@ -53,8 +53,8 @@ impl Attempt {
     /// Returns the time of the next poll.
     pub(crate) fn wake_at(&self) -> Time {
         match self.state {
-            AttemptState::InFlight { by } => by,
-            AttemptState::Retry { at } => at,
+            AttemptState::InFlight { deadline } => deadline,
+            AttemptState::Retry { retry_at } => retry_at,
         }
     }
 

@@ -26,7 +26,7 @@ pub struct Incarnation {
     pub node: NodeId,
     /// The incarnation number, which increases with each start. It is durable before it is used.
     #[serde(rename = "epoch")]
-    pub run: u32,
+    pub number: u32,
 }
 
 /// The ID of a transaction that spans several participants.
@@ -86,7 +86,7 @@ pub struct ForeignName;
 
 impl fmt::Display for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.node, self.run)
+        write!(f, "{}-{}", self.node, self.number)
     }
 }
 
@@ -107,8 +107,8 @@ impl FromStr for TransactionId {
 
     fn from_str(text: &str) -> Result<Self, ForeignName> {
         let mut parts = text.split('_');
-        let id = Self::read(&mut parts)?;
-        canonical(id, parts.next().is_none(), text)
+        let id = Self::parse_parts(&mut parts)?;
+        require_canonical(id, parts.next().is_none(), text)
     }
 }
 
@@ -117,34 +117,35 @@ impl FromStr for Gid {
 
     fn from_str(text: &str) -> Result<Self, ForeignName> {
         let mut parts = text.split('_');
-        let transaction = TransactionId::read(&mut parts)?;
-        let participant = ParticipantId(number(parts.next())?);
+        let transaction = TransactionId::parse_parts(&mut parts)?;
+        let participant = ParticipantId(parse_number(parts.next())?);
         let ledger = match parts.next() {
             None => None,
-            some => Some(ParticipantId(number(some)?)),
+            ledger_part => Some(ParticipantId(parse_number(ledger_part)?)),
         };
-        canonical(Gid { transaction, participant, ledger }, parts.next().is_none(), text)
+        require_canonical(Gid { transaction, participant, ledger }, parts.next().is_none(), text)
     }
 }
 
 impl TransactionId {
-    fn read<'a>(parts: &mut impl Iterator<Item = &'a str>) -> Result<Self, ForeignName> {
+    fn parse_parts<'a>(parts: &mut impl Iterator<Item = &'a str>) -> Result<Self, ForeignName> {
         if parts.next() != Some(PREFIX) {
             return Err(ForeignName);
         }
         let cluster = u64::from_str_radix(parts.next().ok_or(ForeignName)?, 16).map_err(|_| ForeignName)?;
-        let (node, run) = parts.next().and_then(|part| part.split_once('-')).ok_or(ForeignName)?;
-        let coordinator = Incarnation { node: NodeId(number(Some(node))?), run: number(Some(run))? };
-        Ok(TransactionId { cluster: ClusterId(cluster), coordinator, sequence: number(parts.next())? })
+        let (node, incarnation) = parts.next().and_then(|part| part.split_once('-')).ok_or(ForeignName)?;
+        let coordinator =
+            Incarnation { node: NodeId(parse_number(Some(node))?), number: parse_number(Some(incarnation))? };
+        Ok(TransactionId { cluster: ClusterId(cluster), coordinator, sequence: parse_number(parts.next())? })
     }
 }
 
-fn number<T: FromStr>(part: Option<&str>) -> Result<T, ForeignName> {
+fn parse_number<T: FromStr>(part: Option<&str>) -> Result<T, ForeignName> {
     part.ok_or(ForeignName)?.parse().map_err(|_| ForeignName)
 }
 
 /// Accepts only the canonical spelling of a name. Variants such as `+1`, `01` or uppercase digits are foreign.
-fn canonical<T: fmt::Display>(value: T, at_end: bool, text: &str) -> Result<T, ForeignName> {
+fn require_canonical<T: fmt::Display>(value: T, at_end: bool, text: &str) -> Result<T, ForeignName> {
     if at_end && value.to_string() == text { Ok(value) } else { Err(ForeignName) }
 }
 
@@ -168,12 +169,12 @@ mod tests {
 
     const LARGEST: TransactionId = TransactionId {
         cluster: ClusterId(u64::MAX),
-        coordinator: Incarnation { node: NodeId(u16::MAX), run: u32::MAX },
+        coordinator: Incarnation { node: NodeId(u16::MAX), number: u32::MAX },
         sequence: u64::MAX,
     };
 
     fn transaction() -> TransactionId {
-        let coordinator = Incarnation { node: NodeId(3), run: 17 };
+        let coordinator = Incarnation { node: NodeId(3), number: 17 };
         TransactionId { cluster: ClusterId(0xc0ffee), coordinator, sequence: 42 }
     }
 

@@ -48,8 +48,8 @@ pub struct LockServer<R> {
 #[derive(Debug, Default)]
 struct Lock {
     holders: BTreeMap<Incarnation, Holder>,
-    waiting: VecDeque<(Incarnation, Mode)>,
-    number: u64,
+    waiters: VecDeque<(Incarnation, Mode)>,
+    value: u64,
 }
 
 #[derive(Debug)]
@@ -83,7 +83,7 @@ impl<R: Copy + Ord> LockServer<R> {
 
     /// Handles a node's lock request. Returns the messages to send.
     pub fn request(&mut self, node: Incarnation, resource: R, mode: Mode) -> Vec<(Incarnation, LockNotification<R>)> {
-        self.locks.entry(resource).or_default().waiting.push_back((node, mode));
+        self.locks.entry(resource).or_default().waiters.push_back((node, mode));
         self.grant_waiters(resource)
     }
 
@@ -93,12 +93,12 @@ impl<R: Copy + Ord> LockServer<R> {
         &mut self,
         node: Incarnation,
         resource: R,
-        keep: Option<Mode>,
-        number: u64,
+        retained_mode: Option<Mode>,
+        value: u64,
     ) -> Vec<(Incarnation, LockNotification<R>)> {
         let Some(lock) = self.locks.get_mut(&resource) else { return vec![] };
-        lock.number = lock.number.max(number);
-        match (lock.holders.get_mut(&node), keep) {
+        lock.value = lock.value.max(value);
+        match (lock.holders.get_mut(&node), retained_mode) {
             (Some(holder), Some(mode)) => {
                 holder.mode = holder.mode.min(mode);
                 holder.recalled = holder.recalled.filter(|max_mode| Some(holder.mode) > *max_mode);
@@ -110,14 +110,15 @@ impl<R: Copy + Ord> LockServer<R> {
 
     /// Releases all locks of a node and cancels its requests. Returns the messages to send.
     pub fn remove_node(&mut self, node: Incarnation) -> Vec<(Incarnation, LockNotification<R>)> {
-        let concerned = |lock: &Lock| lock.holders.contains_key(&node) || lock.waiting.iter().any(|(n, _)| *n == node);
+        let involves_node =
+            |lock: &Lock| lock.holders.contains_key(&node) || lock.waiters.iter().any(|(n, _)| *n == node);
         let resources: Vec<R> =
-            self.locks.iter().filter(|(_, lock)| concerned(lock)).map(|(resource, _)| *resource).collect();
+            self.locks.iter().filter(|(_, lock)| involves_node(lock)).map(|(resource, _)| *resource).collect();
         let mut messages = vec![];
         for resource in resources {
             if let Some(lock) = self.locks.get_mut(&resource) {
                 lock.holders.remove(&node);
-                lock.waiting.retain(|(waiting, _)| *waiting != node);
+                lock.waiters.retain(|(waiting, _)| *waiting != node);
             }
             messages.extend(self.grant_waiters(resource));
         }
@@ -128,32 +129,32 @@ impl<R: Copy + Ord> LockServer<R> {
     fn grant_waiters(&mut self, resource: R) -> Vec<(Incarnation, LockNotification<R>)> {
         let mut messages = vec![];
         let Some(lock) = self.locks.get_mut(&resource) else { return messages };
-        while let Some((node, mode)) = lock.waiting.front().copied() {
+        while let Some((node, mode)) = lock.waiters.front().copied() {
             let max_mode = match mode {
                 Mode::Shared => Some(Mode::Shared),
                 Mode::Exclusive => None,
             };
-            let mut is_free = mode == Mode::Shared || !self.in_grace_period;
+            let mut is_grantable = mode == Mode::Shared || !self.in_grace_period;
             for (other, holder) in &mut lock.holders {
                 // The requester's response to an earlier recall may still be in flight. Wait for it, or it would be
                 // mistaken for a release of the new grant.
-                let awaited = *other == node && holder.recalled.is_some();
+                let recall_in_flight = *other == node && holder.recalled.is_some();
                 let conflicts = *other != node && Some(holder.mode) > max_mode;
-                is_free &= !awaited && !conflicts;
-                if conflicts && holder.recalled.is_none_or(|before| before > max_mode) {
+                is_grantable &= !recall_in_flight && !conflicts;
+                if conflicts && holder.recalled.is_none_or(|earlier_recall| earlier_recall > max_mode) {
                     holder.recalled = Some(max_mode);
                     messages.push((*other, LockNotification::Recalled(resource, max_mode)));
                 }
             }
-            if !is_free {
+            if !is_grantable {
                 return messages;
             }
-            lock.waiting.pop_front();
+            lock.waiters.pop_front();
             let held = lock.holders.entry(node).or_insert(Holder { mode, recalled: None });
             held.mode = held.mode.max(mode);
-            messages.push((node, LockNotification::Granted(resource, held.mode, lock.number)));
+            messages.push((node, LockNotification::Granted(resource, held.mode, lock.value)));
         }
-        if lock.holders.is_empty() && lock.number == 0 {
+        if lock.holders.is_empty() && lock.value == 0 {
             self.locks.remove(&resource);
         }
         messages
@@ -171,13 +172,13 @@ struct Entry {
     held: Option<Mode>,
     requested: Option<Mode>,
     recalled: Option<Option<Mode>>,
-    used: ModeCounts,
+    users: ModeCounts,
     /// Local transactions that are waiting for the lock.
-    waiting: ModeCounts,
+    waiters: ModeCounts,
     /// The number of waiters that the last grant satisfies and that have not yet acquired the lock or given up. They
     /// take priority over a recall.
     reserved: usize,
-    number: u64,
+    value: u64,
 }
 
 /// The number of transactions per lock mode.
@@ -238,9 +239,9 @@ impl<R: Copy + Eq + Hash> LockCache<R> {
     pub fn try_acquire(&mut self, resource: R, mode: Mode) -> AcquireResult {
         let entry = self.locks.entry(resource).or_default();
         // Requests that arrive after a recall wait, so that other nodes are not starved.
-        let is_open = entry.reserved > 0 || entry.recalled.is_none_or(|max_mode| Some(mode) <= max_mode);
-        if entry.held >= Some(mode) && is_open {
-            *entry.used.count_mut(mode) += 1;
+        let may_acquire = entry.reserved > 0 || entry.recalled.is_none_or(|max_mode| Some(mode) <= max_mode);
+        if entry.held >= Some(mode) && may_acquire {
+            *entry.users.count_mut(mode) += 1;
             entry.reserved = entry.reserved.saturating_sub(1);
             return AcquireResult::Acquired;
         }
@@ -254,41 +255,41 @@ impl<R: Copy + Eq + Hash> LockCache<R> {
     /// Registers a waiting transaction. A lock granted in the meantime is not given up before the transaction has had a
     /// chance to acquire it.
     pub fn add_waiter(&mut self, resource: R, mode: Mode) {
-        *self.locks.entry(resource).or_default().waiting.count_mut(mode) += 1;
+        *self.locks.entry(resource).or_default().waiters.count_mut(mode) += 1;
     }
 
     /// Unregisters a waiter that acquired the lock or gave up. Returns the downgrade to send to the lock server if this
     /// completes a recall.
     pub fn remove_waiter(&mut self, resource: R, mode: Mode) -> Option<LockDowngrade> {
         let entry = self.locks.get_mut(&resource)?;
-        let waiting = entry.waiting.count_mut(mode);
+        let waiting = entry.waiters.count_mut(mode);
         *waiting = waiting.saturating_sub(1);
-        entry.reserved = entry.reserved.min(entry.waiting.satisfied_by(entry.held));
+        entry.reserved = entry.reserved.min(entry.waiters.satisfied_by(entry.held));
         self.try_complete_recall(resource)
     }
 
     /// Releases a transaction's lock. Returns the downgrade to send to the lock server if this completes a recall.
     pub fn release(&mut self, resource: R, mode: Mode) -> Option<LockDowngrade> {
         let entry = self.locks.get_mut(&resource)?;
-        let users = entry.used.count_mut(mode);
+        let users = entry.users.count_mut(mode);
         *users = users.saturating_sub(1);
         self.try_complete_recall(resource)
     }
 
     /// Handles a message from the lock server. Returns the downgrade to send back if a recall can be completed now.
-    pub fn handle_notification(&mut self, messages: LockNotification<R>) -> Option<(R, LockDowngrade)> {
-        let resource = match messages {
-            LockNotification::Granted(resource, mode, number) => {
+    pub fn handle_notification(&mut self, notification: LockNotification<R>) -> Option<(R, LockDowngrade)> {
+        let resource = match notification {
+            LockNotification::Granted(resource, mode, value) => {
                 let entry = self.locks.entry(resource).or_default();
                 entry.held = entry.held.max(Some(mode));
-                entry.reserved = entry.waiting.satisfied_by(entry.held);
+                entry.reserved = entry.waiters.satisfied_by(entry.held);
                 entry.requested = entry.requested.filter(|requested| *requested > mode);
-                entry.number = entry.number.max(number);
+                entry.value = entry.value.max(value);
                 resource
             }
             LockNotification::Recalled(resource, max_mode) => {
                 let entry = self.locks.entry(resource).or_default();
-                entry.recalled = Some(entry.recalled.map_or(max_mode, |before| before.min(max_mode)));
+                entry.recalled = Some(entry.recalled.map_or(max_mode, |earlier_recall| earlier_recall.min(max_mode)));
                 resource
             }
         };
@@ -301,25 +302,25 @@ impl<R: Copy + Eq + Hash> LockCache<R> {
     }
 
     /// Returns the greatest lock value that this node has received or set.
-    pub fn number(&self, resource: R) -> u64 {
-        self.locks.get(&resource).map_or(0, |entry| entry.number)
+    pub fn value(&self, resource: R) -> u64 {
+        self.locks.get(&resource).map_or(0, |entry| entry.value)
     }
 
     /// Raises the lock value that is sent to the lock server when the lock is released or downgraded.
-    pub fn raise_number(&mut self, resource: R, number: u64) {
+    pub fn raise_value(&mut self, resource: R, value: u64) {
         let entry = self.locks.entry(resource).or_default();
-        entry.number = entry.number.max(number);
+        entry.value = entry.value.max(value);
     }
 
     fn try_complete_recall(&mut self, resource: R) -> Option<LockDowngrade> {
         let entry = self.locks.get_mut(&resource)?;
         let max_mode = entry.recalled?;
-        if entry.used.strongest_mode() > max_mode || entry.reserved > 0 {
+        if entry.users.strongest_mode() > max_mode || entry.reserved > 0 {
             return None;
         }
         entry.recalled = None;
         entry.held = entry.held.min(max_mode);
-        Some((entry.held, entry.number))
+        Some((entry.held, entry.value))
     }
 }
 
@@ -329,12 +330,12 @@ mod tests {
     use atoll_model::NodeId;
     use atoll_sim::Rng;
 
-    const A: Incarnation = run(1);
-    const B: Incarnation = run(2);
-    const C: Incarnation = run(3);
+    const A: Incarnation = incarnation(1);
+    const B: Incarnation = incarnation(2);
+    const C: Incarnation = incarnation(3);
 
-    const fn run(node: u16) -> Incarnation {
-        Incarnation { node: NodeId(node), run: 1 }
+    const fn incarnation(node: u16) -> Incarnation {
+        Incarnation { node: NodeId(node), number: 1 }
     }
 
     #[test]
@@ -363,14 +364,14 @@ mod tests {
         assert_eq!(a.handle_notification(LockNotification::Recalled('t', None)), None, "the lock is still in use");
         assert_eq!(a.try_acquire('t', Mode::Shared), AcquireResult::MustRequest, "a new request should queue behind B");
         assert_eq!(server.request(A, 't', Mode::Shared), []);
-        a.raise_number('t', 7);
+        a.raise_value('t', 7);
         assert_eq!(a.release('t', Mode::Shared), Some((None, 7)));
         assert_eq!(a.held_mode('t'), None);
-        let after = [
+        let expected = [
             (B, LockNotification::Granted('t', Mode::Exclusive, 7)),
             (B, LockNotification::Recalled('t', Some(Mode::Shared))),
         ];
-        assert_eq!(server.downgrade(A, 't', None, 7), after);
+        assert_eq!(server.downgrade(A, 't', None, 7), expected);
         assert_eq!(
             server.downgrade(B, 't', Some(Mode::Shared), 3),
             [(A, LockNotification::Granted('t', Mode::Shared, 7))]
@@ -396,11 +397,11 @@ mod tests {
     /// but arrive in order.
     struct Simulation {
         rng: Rng,
-        keeper: LockServer<u8>,
+        server: LockServer<u8>,
         nodes: Vec<Node>,
-        to: Vec<VecDeque<LockNotification<u8>>>,
-        from: Vec<VecDeque<Message>>,
-        taken: usize,
+        to_nodes: Vec<VecDeque<LockNotification<u8>>>,
+        to_server: Vec<VecDeque<Message>>,
+        acquisitions: usize,
     }
 
     /// A node's lock cache, with the transactions that hold locks and those that wait.
@@ -427,70 +428,81 @@ mod tests {
 
     impl Simulation {
         fn new(seed: u64, nodes: usize) -> Simulation {
-            let (to, from) =
+            let (to_nodes, to_server) =
                 ((0..nodes).map(|_| VecDeque::new()).collect(), (0..nodes).map(|_| VecDeque::new()).collect());
             let nodes = (0..nodes).map(|_| Default::default()).collect();
-            Simulation { rng: Rng::new(seed), keeper: LockServer::default(), nodes, to, from, taken: 0 }
+            Simulation {
+                rng: Rng::new(seed),
+                server: LockServer::default(),
+                nodes,
+                to_nodes,
+                to_server,
+                acquisitions: 0,
+            }
         }
 
-        fn step(&mut self, wants: bool) {
-            let at = self.rng.below(self.nodes.len());
-            let node = &mut self.nodes[at];
+        fn step(&mut self, may_start_requests: bool) {
+            let node_index = self.rng.below(self.nodes.len());
+            let node = &mut self.nodes[node_index];
             match self.rng.below(5) {
-                0 if wants && node.waiting.len() < 4 => {
+                0 if may_start_requests && node.waiting.len() < 4 => {
                     let (lock, mode) = (self.rng.below(2) as u8, [Mode::Shared, Mode::Exclusive][self.rng.below(2)]);
-                    let (taken, request) = node.try_lock(lock, mode);
-                    if !taken {
+                    let (acquired, request) = node.try_lock(lock, mode);
+                    if !acquired {
                         node.cache.add_waiter(lock, mode);
                         node.waiting.push((lock, mode));
                     }
-                    self.taken += usize::from(taken);
-                    self.from[at].extend(request);
+                    self.acquisitions += usize::from(acquired);
+                    self.to_server[node_index].extend(request);
                 }
                 // A waiter retries, and sometimes gives up.
                 1 if !node.waiting.is_empty() => {
-                    let which = self.rng.below(node.waiting.len());
-                    let (lock, mode) = node.waiting[which];
-                    let (taken, request) = node.try_lock(lock, mode);
-                    self.from[at].extend(request);
-                    if taken || wants && self.rng.chance(50) {
-                        node.waiting.swap_remove(which);
-                        self.from[at]
+                    let waiter_index = self.rng.below(node.waiting.len());
+                    let (lock, mode) = node.waiting[waiter_index];
+                    let (acquired, request) = node.try_lock(lock, mode);
+                    self.to_server[node_index].extend(request);
+                    if acquired || may_start_requests && self.rng.chance(50) {
+                        node.waiting.swap_remove(waiter_index);
+                        self.to_server[node_index]
                             .extend(node.cache.remove_waiter(lock, mode).map(|downgrade| (lock, Err(downgrade))));
                     }
-                    self.taken += usize::from(taken);
+                    self.acquisitions += usize::from(acquired);
                 }
                 2 if !node.users.is_empty() => {
                     let (lock, mode) = node.users.swap_remove(self.rng.below(node.users.len()));
-                    self.from[at].extend(node.cache.release(lock, mode).map(|downgrade| (lock, Err(downgrade))));
+                    self.to_server[node_index]
+                        .extend(node.cache.release(lock, mode).map(|downgrade| (lock, Err(downgrade))));
                 }
                 3 => {
-                    let downgrade =
-                        self.to[at].pop_front().and_then(|messages| node.cache.handle_notification(messages));
-                    self.from[at].extend(downgrade.map(|(lock, downgrade)| (lock, Err(downgrade))));
+                    let downgrade = self.to_nodes[node_index]
+                        .pop_front()
+                        .and_then(|messages| node.cache.handle_notification(messages));
+                    self.to_server[node_index].extend(downgrade.map(|(lock, downgrade)| (lock, Err(downgrade))));
                 }
                 _ => {
-                    let messages = match self.from[at].pop_front() {
-                        Some((lock, Ok(mode))) => self.keeper.request(run(at as u16), lock, mode),
-                        Some((lock, Err((keep, number)))) => self.keeper.downgrade(run(at as u16), lock, keep, number),
+                    let messages = match self.to_server[node_index].pop_front() {
+                        Some((lock, Ok(mode))) => self.server.request(incarnation(node_index as u16), lock, mode),
+                        Some((lock, Err((retained_mode, value)))) => {
+                            self.server.downgrade(incarnation(node_index as u16), lock, retained_mode, value)
+                        }
                         None => vec![],
                     };
-                    messages
-                        .into_iter()
-                        .for_each(|(recipient, messages)| self.to[usize::from(recipient.node.0)].push_back(messages));
+                    messages.into_iter().for_each(|(recipient, messages)| {
+                        self.to_nodes[usize::from(recipient.node.0)].push_back(messages)
+                    });
                 }
             }
         }
 
         /// Asserts that no conflicting locks are in use on different nodes.
         fn check(&self, seed: u64) {
-            for (at, node) in self.nodes.iter().enumerate() {
+            for (node_index, node) in self.nodes.iter().enumerate() {
                 for (lock, mode) in &node.users {
-                    let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != at);
-                    let clash = others
-                        .flat_map(|(_, node)| &node.users)
-                        .any(|(other, with)| other == lock && (*mode == Mode::Exclusive || *with == Mode::Exclusive));
-                    assert!(!clash, "seed {seed}: {:?}", self.nodes);
+                    let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != node_index);
+                    let has_conflict = others.flat_map(|(_, node)| &node.users).any(|(other, other_mode)| {
+                        other == lock && (*mode == Mode::Exclusive || *other_mode == Mode::Exclusive)
+                    });
+                    assert!(!has_conflict, "seed {seed}: {:?}", self.nodes);
                 }
             }
         }
@@ -504,13 +516,13 @@ mod tests {
                 simulation.step(true);
                 simulation.check(seed);
             }
-            assert!(simulation.taken > 20, "seed {seed}: {}", simulation.taken);
+            assert!(simulation.acquisitions > 20, "seed {seed}: {}", simulation.acquisitions);
             for _ in 0..10_000 {
                 simulation.step(false);
                 simulation.check(seed);
             }
             let idle = |node: &Node| node.waiting.is_empty() && node.users.is_empty();
-            assert!(simulation.nodes.iter().all(idle), "seed {seed}: {:?} {:?}", simulation.nodes, simulation.keeper);
+            assert!(simulation.nodes.iter().all(idle), "seed {seed}: {:?} {:?}", simulation.nodes, simulation.server);
         }
     }
 }

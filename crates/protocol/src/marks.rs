@@ -29,7 +29,7 @@ const MAX_INCARNATIONS: usize = 32;
 pub struct History {
     /// Grows whenever the node rejoins with a stale store. A higher generation supersedes all lower ones.
     generation: u64,
-    runs: Vec<IncarnationMark>,
+    incarnations: Vec<IncarnationMark>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -46,10 +46,10 @@ impl History {
         if self.generation != other.generation {
             return self.generation > other.generation;
         }
-        let Some(last) = other.runs.last() else { return true };
-        match self.runs.iter().find(|run| run.number == last.number) {
-            Some(run) => run.id == last.id && run.ticks >= last.ticks,
-            None => self.runs.len() == MAX_INCARNATIONS && last.number < self.runs[0].number,
+        let Some(last) = other.incarnations.last() else { return true };
+        match self.incarnations.iter().find(|mark| mark.number == last.number) {
+            Some(mark) => mark.id == last.id && mark.ticks >= last.ticks,
+            None => self.incarnations.len() == MAX_INCARNATIONS && last.number < self.incarnations[0].number,
         }
     }
 }
@@ -71,7 +71,7 @@ pub enum Phase {
 
 /// The result of comparing a store with the histories reported by a majority.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum StoreStatus {
     /// The node may use its store.
     Current,
     /// The store is stale, and enough other voters are running to readmit the node.
@@ -88,14 +88,14 @@ pub struct MarkTable {
     me: NodeId,
     phase: Phase,
     /// The history of this store. If the store is stale, this node's entry in `latest` is ahead of it.
-    own: History,
-    known: Histories,
+    local: History,
+    latest: Histories,
 }
 
 impl MarkTable {
     /// Creates the table for a store that has none yet.
     pub fn new(me: NodeId) -> MarkTable {
-        MarkTable { me, phase: Phase::default(), own: History::default(), known: Histories::new() }
+        MarkTable { me, phase: Phase::default(), local: History::default(), latest: Histories::new() }
     }
 
     /// Returns the node that owns the store.
@@ -110,22 +110,22 @@ impl MarkTable {
 
     /// Returns the histories to send to other nodes.
     pub fn histories(&self) -> &Histories {
-        &self.known
+        &self.latest
     }
 
     /// True if the cluster has seen a later state of this store.
     pub fn is_stale(&self) -> bool {
-        self.phase != Phase::Joining && self.known.get(&self.me).is_some_and(|known| !self.own.contains(known))
+        self.phase != Phase::Joining && self.latest.get(&self.me).is_some_and(|latest| !self.local.contains(latest))
     }
 
     /// Returns the number of this node's last incarnation, on any store.
     pub fn last_incarnation(&self) -> Option<u32> {
-        Some(self.known.get(&self.me)?.runs.last()?.number)
+        Some(self.latest.get(&self.me)?.incarnations.last()?.number)
     }
 
     /// Returns the newest known generation of this node's store.
     pub fn generation(&self) -> u64 {
-        self.known.get(&self.me).map_or(0, |known| known.generation)
+        self.latest.get(&self.me).map_or(0, |latest| latest.generation)
     }
 
     /// Merges the histories reported by a peer. `is_in_use` is true if this node has already acted on its store.
@@ -135,28 +135,29 @@ impl MarkTable {
     pub fn merge(&mut self, remote: &Histories, is_in_use: bool) -> Result<(), Conflict> {
         let mut newer = vec![];
         for (node, history) in remote {
-            let known = self.known.get(node);
-            if known.is_some_and(|known| known.contains(history)) {
+            let latest = self.latest.get(node);
+            if latest.is_some_and(|latest| latest.contains(history)) {
                 continue;
             }
-            let has_forked = known.is_some_and(|known| !history.contains(known));
-            let was_misused = *node == self.me && is_in_use && self.phase != Phase::Joining;
-            if has_forked || was_misused {
+            let has_forked = latest.is_some_and(|latest| !history.contains(latest));
+            let used_stale_store = *node == self.me && is_in_use && self.phase != Phase::Joining;
+            if has_forked || used_stale_store {
                 return Err(Conflict(*node));
             }
             newer.push((*node, history.clone()));
         }
-        self.known.extend(newer);
+        self.latest.extend(newer);
         Ok(())
     }
 
     /// Returns whether the store is current or stale, or `None` until a majority of `voters` has reported. `witnesses`
     /// are the other nodes that have reported and whose own stores are not known to be stale.
-    pub fn verdict(&self, voters: &BTreeSet<NodeId>, witnesses: &BTreeSet<NodeId>) -> Option<Verdict> {
+    pub fn store_status(&self, voters: &BTreeSet<NodeId>, witnesses: &BTreeSet<NodeId>) -> Option<StoreStatus> {
         let is_stale = self.is_stale();
-        let counts = |node: &&NodeId| if **node == self.me { !is_stale } else { witnesses.contains(node) };
-        let has_majority = voters.iter().filter(counts).count() > voters.len() / 2;
-        has_majority.then_some(if is_stale { Verdict::Stale } else { Verdict::Current })
+        let counts_toward_majority =
+            |node: &&NodeId| if **node == self.me { !is_stale } else { witnesses.contains(node) };
+        let has_majority = voters.iter().filter(counts_toward_majority).count() > voters.len() / 2;
+        has_majority.then_some(if is_stale { StoreStatus::Stale } else { StoreStatus::Current })
     }
 
     /// Records that the node has no consensus state and is about to join.
@@ -168,13 +169,13 @@ impl MarkTable {
     /// running node has a record of the previous one.
     pub fn mark_joined(&mut self, index: u64) {
         self.phase = Phase::Rebuilding;
-        self.own = History { generation: index.max(self.generation() + 1), runs: vec![] };
+        self.local = History { generation: index.max(self.generation() + 1), incarnations: vec![] };
     }
 
     /// Makes a joining store stale if the generation has advanced beyond `startup_generation`. The store is then a
     /// backup taken during a join that has since completed.
-    pub fn abandon_join_if_superseded(&mut self, stored: u64) {
-        if self.phase == Phase::Joining && self.generation() > stored {
+    pub fn abandon_join_if_superseded(&mut self, startup_generation: u64) {
+        if self.phase == Phase::Joining && self.generation() > startup_generation {
             self.phase = Phase::Trusted;
         }
     }
@@ -186,17 +187,17 @@ impl MarkTable {
 
     /// Starts an incarnation. `number` must be greater than [`MarkTable::last_incarnation`].
     pub fn begin_incarnation(&mut self, number: u32, id: u64) {
-        let runs = &mut self.own.runs;
-        runs.push(IncarnationMark { number, id, ticks: 0 });
-        runs.drain(..runs.len().saturating_sub(MAX_INCARNATIONS));
-        self.known.insert(self.me, self.own.clone());
+        let incarnations = &mut self.local.incarnations;
+        incarnations.push(IncarnationMark { number, id, ticks: 0 });
+        incarnations.drain(..incarnations.len().saturating_sub(MAX_INCARNATIONS));
+        self.latest.insert(self.me, self.local.clone());
     }
 
     /// Advances the mark of the current incarnation.
     pub fn tick(&mut self) {
-        if let Some(run) = self.own.runs.last_mut() {
-            run.ticks += 1;
-            self.known.insert(self.me, self.own.clone());
+        if let Some(mark) = self.local.incarnations.last_mut() {
+            mark.ticks += 1;
+            self.latest.insert(self.me, self.local.clone());
         }
     }
 }
@@ -215,49 +216,49 @@ mod tests {
         table
     }
 
-    fn verdict(table: &MarkTable, witnesses: &[NodeId]) -> Option<Verdict> {
-        table.verdict(&[A, B, C].into(), &witnesses.iter().copied().collect())
+    fn verdict(table: &MarkTable, witnesses: &[NodeId]) -> Option<StoreStatus> {
+        table.store_status(&[A, B, C].into(), &witnesses.iter().copied().collect())
     }
 
     #[test]
     fn a_current_store_needs_one_witness_and_a_stale_store_needs_two() -> Result<(), Conflict> {
         let (mut a, mut b) = (running(A), running(B));
-        let mut copy = a.clone();
+        let mut backup = a.clone();
         a.tick();
         b.merge(a.histories(), true)?;
         a.merge(b.histories(), false)?;
-        assert_eq!((verdict(&a, &[]), verdict(&a, &[B])), (None, Some(Verdict::Current)));
-        copy.merge(b.histories(), false)?;
-        assert_eq!((verdict(&copy, &[B]), verdict(&copy, &[B, C])), (None, Some(Verdict::Stale)));
+        assert_eq!((verdict(&a, &[]), verdict(&a, &[B])), (None, Some(StoreStatus::Current)));
+        backup.merge(b.histories(), false)?;
+        assert_eq!((verdict(&backup, &[B]), verdict(&backup, &[B, C])), (None, Some(StoreStatus::Stale)));
         Ok(())
     }
 
     #[test]
-    fn a_store_without_marks_is_adopted_unless_a_peer_knows_one() -> Result<(), Conflict> {
-        let (mut released, mut b) = (MarkTable::new(A), running(B));
-        released.merge(b.histories(), false)?;
-        assert!(!released.is_stale());
+    fn store_without_marks_is_current_unless_a_peer_has_its_history() -> Result<(), Conflict> {
+        let (mut legacy, mut b) = (MarkTable::new(A), running(B));
+        legacy.merge(b.histories(), false)?;
+        assert!(!legacy.is_stale());
         b.merge(running(A).histories(), true)?;
-        released.merge(b.histories(), false)?;
-        assert!(released.is_stale());
+        legacy.merge(b.histories(), false)?;
+        assert!(legacy.is_stale());
         Ok(())
     }
 
     #[test]
     fn stale_store_that_ran_conflicts_regardless_of_duration() -> Result<(), Conflict> {
         let (mut a, mut b, mut c) = (running(A), running(B), running(C));
-        let mut copy = a.clone();
+        let mut backup = a.clone();
         a.begin_incarnation(11, 7);
         b.merge(a.histories(), true)?;
-        copy.begin_incarnation(11, 8);
-        (0..100).for_each(|_| copy.tick());
-        copy.begin_incarnation(12, 9);
-        c.merge(copy.histories(), true)?;
+        backup.begin_incarnation(11, 8);
+        (0..100).for_each(|_| backup.tick());
+        backup.begin_incarnation(12, 9);
+        c.merge(backup.histories(), true)?;
         let before = b.clone();
         assert_eq!(b.merge(c.histories(), false), Err(Conflict(A)));
         assert_eq!(b, before);
         assert_eq!(c.merge(b.histories(), true), Err(Conflict(A)));
-        assert_eq!(copy.merge(b.histories(), false), Err(Conflict(A)));
+        assert_eq!(backup.merge(b.histories(), false), Err(Conflict(A)));
         Ok(())
     }
 
@@ -278,17 +279,17 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_was_taken_during_a_join_is_stale() -> Result<(), Conflict> {
+    fn backup_taken_during_a_join_is_stale() -> Result<(), Conflict> {
         let mut a = MarkTable::new(A);
         a.begin_joining();
-        let mut copy = a.clone();
-        copy.abandon_join_if_superseded(0);
-        assert_eq!(copy.phase(), Phase::Joining);
+        let mut backup = a.clone();
+        backup.abandon_join_if_superseded(0);
+        assert_eq!(backup.phase(), Phase::Joining);
         a.mark_joined(5);
         a.begin_incarnation(3, 1);
-        copy.merge(a.histories(), false)?;
-        copy.abandon_join_if_superseded(0);
-        assert!(copy.is_stale());
+        backup.merge(a.histories(), false)?;
+        backup.abandon_join_if_superseded(0);
+        assert!(backup.is_stale());
         Ok(())
     }
 
@@ -297,7 +298,7 @@ mod tests {
         let (mut a, mut b) = (running(A), running(B));
         b.merge(a.histories(), true)?;
         (11..100).for_each(|number| a.begin_incarnation(number, u64::from(number)));
-        assert_eq!(a.own.runs.len(), MAX_INCARNATIONS);
+        assert_eq!(a.local.incarnations.len(), MAX_INCARNATIONS);
         a.merge(b.histories(), true)?;
         b.merge(a.histories(), true)
     }

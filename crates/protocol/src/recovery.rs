@@ -160,9 +160,9 @@ pub enum Verdict {
 pub struct Recovery {
     options: Options,
     sites: BTreeMap<ParticipantId, Site>,
-    decided: BTreeMap<TransactionId, PendingDecision>,
-    dead: BTreeMap<NodeId, u32>,
-    lost: BTreeSet<Incarnation>,
+    pending_decisions: BTreeMap<TransactionId, PendingDecision>,
+    last_dead_incarnations: BTreeMap<NodeId, u32>,
+    unreachable_incarnations: BTreeSet<Incarnation>,
 }
 
 #[derive(Debug)]
@@ -184,14 +184,14 @@ struct Site {
     /// True if another round must start immediately after this one.
     rerun: bool,
     /// The branches found by the last round.
-    seen: Vec<(Gid, Verdict)>,
+    branches: Vec<(Gid, Verdict)>,
 }
 
 #[derive(Debug)]
 enum State {
     Idle { until: Time },
-    Listing { by: Time },
-    Finishing { by: Time, remaining: BTreeSet<Gid>, end: RoundOutcome },
+    Listing { deadline: Time },
+    Finishing { deadline: Time, remaining: BTreeSet<Gid>, outcome: RoundOutcome },
 }
 
 /// The outcome of a round.
@@ -215,14 +215,14 @@ impl Recovery {
         let mut recovery = Recovery {
             options,
             sites: BTreeMap::new(),
-            decided: BTreeMap::new(),
-            dead: BTreeMap::new(),
-            lost: BTreeSet::new(),
+            pending_decisions: BTreeMap::new(),
+            last_dead_incarnations: BTreeMap::new(),
+            unreachable_incarnations: BTreeSet::new(),
         };
         let mut out = vec![];
         recovery.sites.extend(participants.into_iter().map(|p| (p, Site::new(now))));
         for decision in log {
-            recovery.adopt(now, decision, &mut out);
+            recovery.adopt_decision(now, decision, &mut out);
         }
         recovery.tick(now, &mut out);
         (recovery, out)
@@ -256,20 +256,21 @@ impl Recovery {
             }
             Input::LedgerResult { gid, decision } => self.on_ledger_result(now, gid, decision, &mut out),
             Input::Finished(gid) => {
-                self.mark_branches_resolved(&|found| *found == gid, &mut out);
+                self.mark_branches_resolved(&|branch| *branch == gid, &mut out);
                 self.on_branch_response(now, gid, true, &mut out);
             }
             Input::Failed(gid) => self.on_branch_response(now, gid, false, &mut out),
-            Input::Lost(run) => {
-                self.lost.insert(run);
+            Input::Lost(incarnation) => {
+                self.unreachable_incarnations.insert(incarnation);
                 self.sites.values_mut().for_each(|site| site.resolved = false);
             }
             Input::Died { node, through, log } => {
-                self.lost.retain(|run| run.node != node || run.run > through);
-                let dead = self.dead.entry(node).or_insert(through);
+                self.unreachable_incarnations
+                    .retain(|incarnation| incarnation.node != node || incarnation.number > through);
+                let dead = self.last_dead_incarnations.entry(node).or_insert(through);
                 *dead = through.max(*dead);
                 for decision in log {
-                    self.adopt(now, decision, &mut out);
+                    self.adopt_decision(now, decision, &mut out);
                 }
                 for site in self.sites.values_mut() {
                     site.resolved = false;
@@ -290,12 +291,12 @@ impl Recovery {
 
     /// Returns the branches that the last round found at each participant, for the view of in-doubt transactions.
     pub fn in_doubt(&self) -> impl Iterator<Item = (Gid, Verdict)> {
-        self.sites.values().flat_map(|site| site.seen.iter().copied())
+        self.sites.values().flat_map(|site| site.branches.iter().copied())
     }
 
     /// Returns the decisions that are not yet known to be applied everywhere.
     pub fn decisions(&self) -> impl Iterator<Item = &Decision> {
-        self.decided.values().map(|decided| &decided.decision)
+        self.pending_decisions.values().map(|pending| &pending.decision)
     }
 
     /// Returns true if the decisions of all dead coordinators are applied at the participant. A participant that was
@@ -310,7 +311,7 @@ impl Recovery {
         let transaction = gid.transaction;
         if !self.is_decision_final(transaction, active) {
             Verdict::Leave
-        } else if self.decided.contains_key(&transaction) {
+        } else if self.pending_decisions.contains_key(&transaction) {
             Verdict::Commit
         } else if gid.ledger.is_some() {
             Verdict::QueryLedger
@@ -322,20 +323,20 @@ impl Recovery {
     /// Returns true if the transaction's coordinator has finished or died, so that the decision either exists or never
     /// will.
     fn is_decision_final(&self, transaction: TransactionId, active: impl Fn(TransactionId) -> bool) -> bool {
-        let Incarnation { node, run } = transaction.coordinator;
+        let Incarnation { node, number: incarnation } = transaction.coordinator;
         let me = self.options.me;
         if transaction.coordinator == me {
             !active(transaction)
         } else {
-            node == me.node && run < me.run
-                || run < self.options.first_live_incarnation
-                || self.dead.get(&node).is_some_and(|through| run <= *through)
+            node == me.node && incarnation < me.number
+                || incarnation < self.options.first_live_incarnation
+                || self.last_dead_incarnations.get(&node).is_some_and(|through| incarnation <= *through)
         }
     }
 
     /// Takes over a decision, in order to apply it and then delete it.
-    fn adopt(&mut self, now: Time, decision: Decision, out: &mut Vec<Effect>) {
-        if self.decided.contains_key(&decision.transaction) {
+    fn adopt_decision(&mut self, now: Time, decision: Decision, out: &mut Vec<Effect>) {
+        if self.pending_decisions.contains_key(&decision.transaction) {
             return;
         }
         let mut remaining = BTreeMap::new();
@@ -349,19 +350,19 @@ impl Recovery {
         if remaining.is_empty() {
             out.push(Effect::DeleteDecision(decision));
         } else {
-            self.decided.insert(decision.transaction, PendingDecision { decision, remaining });
+            self.pending_decisions.insert(decision.transaction, PendingDecision { decision, remaining });
         }
     }
 
     /// Records that the branches matching `is_resolved` are no longer prepared, and deletes the decisions that have no
     /// branches left.
     fn mark_branches_resolved(&mut self, is_resolved: &dyn Fn(&Gid) -> bool, out: &mut Vec<Effect>) {
-        self.decided.retain(|id, decided| {
-            decided.remaining.retain(|p, _| !is_resolved(&id.branch(*p, decided.decision.ledger)));
-            if decided.remaining.is_empty() {
-                out.push(Effect::DeleteDecision(decided.decision.clone()));
+        self.pending_decisions.retain(|id, pending| {
+            pending.remaining.retain(|p, _| !is_resolved(&id.branch(*p, pending.decision.ledger)));
+            if pending.remaining.is_empty() {
+                out.push(Effect::DeleteDecision(pending.decision.clone()));
             }
-            !decided.remaining.is_empty()
+            !pending.remaining.is_empty()
         });
     }
 
@@ -378,41 +379,43 @@ impl Recovery {
         active: &BTreeSet<TransactionId>,
         out: &mut Vec<Effect>,
     ) {
-        let ours = |transaction: TransactionId| transaction.cluster == self.options.cluster;
+        let is_own_cluster = |transaction: TransactionId| transaction.cluster == self.options.cluster;
         let is_active = |transaction: TransactionId| active.contains(&transaction);
         let in_doubt: BTreeSet<Gid> =
-            in_doubt.iter().copied().filter(|gid| gid.participant == p && ours(gid.transaction)).collect();
+            in_doubt.iter().copied().filter(|gid| gid.participant == p && is_own_cluster(gid.transaction)).collect();
         let recorded: Vec<Decision> = recorded
             .into_iter()
-            .filter(|d| d.ledger == Some(p) && ours(d.transaction) && self.is_decision_final(d.transaction, is_active))
+            .filter(|d| {
+                d.ledger == Some(p) && is_own_cluster(d.transaction) && self.is_decision_final(d.transaction, is_active)
+            })
             .collect();
         for decision in recorded {
-            self.adopt(now, decision, out);
+            self.adopt_decision(now, decision, out);
         }
         let round = self.sites.get(&p).map_or(0, |site| site.round);
-        let settled: BTreeSet<TransactionId> = self
-            .decided
+        let resolved: BTreeSet<TransactionId> = self
+            .pending_decisions
             .iter()
-            .filter(|(_, decided)| decided.remaining.get(&p).is_some_and(|first| *first <= round))
-            .filter(|(id, decided)| !in_doubt.contains(&id.branch(p, decided.decision.ledger)))
+            .filter(|(_, pending)| pending.remaining.get(&p).is_some_and(|first| *first <= round))
+            .filter(|(id, pending)| !in_doubt.contains(&id.branch(p, pending.decision.ledger)))
             .map(|(id, _)| *id)
             .collect();
-        self.mark_branches_resolved(&|gid| gid.participant == p && settled.contains(&gid.transaction), out);
+        self.mark_branches_resolved(&|gid| gid.participant == p && resolved.contains(&gid.transaction), out);
 
-        let seen: Vec<(Gid, Verdict)> = in_doubt.iter().map(|gid| (*gid, self.verdict(gid, is_active))).collect();
-        let mut work = seen.iter().filter(|(_, verdict)| *verdict != Verdict::Leave);
+        let branches: Vec<(Gid, Verdict)> = in_doubt.iter().map(|gid| (*gid, self.verdict(gid, is_active))).collect();
+        let mut actionable = branches.iter().filter(|(_, verdict)| *verdict != Verdict::Leave);
         let mut remaining = BTreeSet::new();
-        for (gid, verdict) in work.by_ref().take(MAX_BRANCHES_PER_ROUND) {
+        for (gid, verdict) in actionable.by_ref().take(MAX_BRANCHES_PER_ROUND) {
             remaining.insert(*gid);
             out.extend(Effect::of(*verdict, *gid));
         }
-        let end = if work.next().is_some() { RoundOutcome::Partial } else { RoundOutcome::Complete };
+        let outcome = if actionable.next().is_some() { RoundOutcome::Partial } else { RoundOutcome::Complete };
         let Some(site) = self.sites.get_mut(&p) else { return };
-        site.seen = seen;
+        site.branches = branches;
         let done = remaining.is_empty();
-        site.state = State::Finishing { by: now + self.options.timeout, remaining, end };
+        site.state = State::Finishing { deadline: now + self.options.timeout, remaining, outcome };
         if done {
-            self.end_round(now, p, end, out);
+            self.end_round(now, p, outcome, out);
         }
     }
 
@@ -422,7 +425,7 @@ impl Recovery {
         }
         match decision {
             Some(decision) => {
-                self.adopt(now, decision, out);
+                self.adopt_decision(now, decision, out);
                 out.push(Effect::Commit(gid));
             }
             None => out.push(Effect::Abort(gid)),
@@ -436,36 +439,36 @@ impl Recovery {
 
     fn on_branch_response(&mut self, now: Time, gid: Gid, ok: bool, out: &mut Vec<Effect>) {
         let Some(site) = self.sites.get_mut(&gid.participant) else { return };
-        let State::Finishing { remaining, end, .. } = &mut site.state else { return };
+        let State::Finishing { remaining, outcome, .. } = &mut site.state else { return };
         if !remaining.remove(&gid) {
             return;
         }
         if !ok {
-            *end = RoundOutcome::Failed;
+            *outcome = RoundOutcome::Failed;
         }
-        let (done, end) = (remaining.is_empty(), *end);
+        let (done, outcome) = (remaining.is_empty(), *outcome);
         if ok {
-            site.seen.retain(|(seen, _)| *seen != gid);
+            site.branches.retain(|(branch, _)| *branch != gid);
         }
         if done {
-            self.end_round(now, gid.participant, end, out);
+            self.end_round(now, gid.participant, outcome, out);
         }
     }
 
     /// Ends a round and schedules the next one.
-    fn end_round(&mut self, now: Time, p: ParticipantId, end: RoundOutcome, out: &mut Vec<Effect>) {
+    fn end_round(&mut self, now: Time, p: ParticipantId, outcome: RoundOutcome, out: &mut Vec<Effect>) {
         let Options { sweep_interval, retry, .. } = self.options;
         let Some(site) = self.sites.get_mut(&p) else { return };
-        site.failures = if end == RoundOutcome::Failed { site.failures.saturating_add(1) } else { 0 };
-        let until = match end {
+        site.failures = if outcome == RoundOutcome::Failed { site.failures.saturating_add(1) } else { 0 };
+        let until = match outcome {
             RoundOutcome::Failed => now + retry.after(site.failures),
             RoundOutcome::Complete if !site.rerun => now + sweep_interval,
             RoundOutcome::Complete | RoundOutcome::Partial => now,
         };
         site.state = State::Idle { until };
-        if end == RoundOutcome::Complete
+        if outcome == RoundOutcome::Complete
             && !site.outdated
-            && self.lost.is_empty()
+            && self.unreachable_incarnations.is_empty()
             && !std::mem::replace(&mut site.resolved, true)
         {
             out.push(Effect::Resolved(p));
@@ -473,9 +476,9 @@ impl Recovery {
     }
 
     fn tick(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let late: Vec<ParticipantId> =
+        let timed_out: Vec<ParticipantId> =
             self.sites.iter().filter(|(_, site)| site.has_timed_out(now)).map(|(p, _)| *p).collect();
-        for p in late {
+        for p in timed_out {
             self.end_round(now, p, RoundOutcome::Failed, out);
         }
         for (p, site) in &mut self.sites {
@@ -485,7 +488,7 @@ impl Recovery {
                 site.round += 1;
                 site.rerun = false;
                 site.outdated = false;
-                site.state = State::Listing { by: now + self.options.timeout };
+                site.state = State::Listing { deadline: now + self.options.timeout };
                 out.push(Effect::List { participant: *p, round: site.round });
             }
         }
@@ -495,14 +498,14 @@ impl Recovery {
 impl Site {
     fn new(now: Time) -> Self {
         let state = State::Idle { until: now };
-        Site { round: 0, state, failures: 0, resolved: false, outdated: false, rerun: false, seen: vec![] }
+        Site { round: 0, state, failures: 0, resolved: false, outdated: false, rerun: false, branches: vec![] }
     }
 
     /// Moves the next round forward to `start_at`, or to the end of the current round. A failing site retains its
     /// backoff.
-    fn expedite(&mut self, at: Time) {
+    fn expedite(&mut self, start_at: Time) {
         match &mut self.state {
-            State::Idle { until } if self.failures == 0 => *until = at.min(*until),
+            State::Idle { until } if self.failures == 0 => *until = start_at.min(*until),
             State::Idle { .. } => {}
             State::Listing { .. } | State::Finishing { .. } => self.rerun = true,
         }
@@ -511,14 +514,14 @@ impl Site {
     fn has_timed_out(&self, now: Time) -> bool {
         match self.state {
             State::Idle { .. } => false,
-            State::Listing { by } | State::Finishing { by, .. } => by <= now,
+            State::Listing { deadline } | State::Finishing { deadline, .. } => deadline <= now,
         }
     }
 
     fn wake_at(&self) -> Time {
         match self.state {
             State::Idle { until } => until,
-            State::Listing { by } | State::Finishing { by, .. } => by,
+            State::Listing { deadline } | State::Finishing { deadline, .. } => deadline,
         }
     }
 }
@@ -554,18 +557,18 @@ mod tests {
     #[test]
     fn resolves_many_branches_in_batches() {
         let (now, cluster, p) = (Time(0), ClusterId(1), ParticipantId(4));
-        let run = |run| Incarnation { node: NodeId(1), run };
-        let (mut recovery, effects) = Recovery::begin(now, Options::new(cluster, run(2)), [p], vec![]);
+        let number = |number| Incarnation { node: NodeId(1), number };
+        let (mut recovery, effects) = Recovery::begin(now, Options::new(cluster, number(2)), [p], vec![]);
         assert_eq!(effects, [Effect::List { participant: p, round: 1 }]);
 
-        let branch = |sequence| TransactionId { cluster, coordinator: run(1), sequence }.branch(p, None);
+        let branch = |sequence| TransactionId { cluster, coordinator: number(1), sequence }.branch(p, None);
         let mut prepared: BTreeSet<Gid> = (0..100).map(branch).collect();
-        for (round, at_once) in [(1, 64), (2, 36)] {
+        for (round, batch_size) in [(1, 64), (2, 36)] {
             let in_doubt = prepared.iter().copied().collect();
             let (recorded, active) = (vec![], BTreeSet::new());
             let listed = Input::Listed { participant: p, round, in_doubt, recorded, active };
             let actions = recovery.step(now, listed);
-            assert_eq!(actions.len(), at_once);
+            assert_eq!(actions.len(), batch_size);
             assert!(!recovery.is_resolved(p));
             for action in actions {
                 let Effect::Abort(gid) = action else { panic!("{action}") };

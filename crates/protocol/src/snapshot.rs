@@ -129,7 +129,7 @@ struct Reader {
     state: State,
     /// The reader's ticket, once it blocks commits.
     barrier_ticket: Option<u64>,
-    fails_at: Time,
+    deadline: Time,
 }
 
 #[derive(Debug)]
@@ -190,34 +190,34 @@ impl SnapshotCoordinator {
             }
             Input::Read(id, participants) => {
                 let participants: BTreeSet<_> = participants.into_iter().collect();
-                let state = State::Waiting { windows: self.windows(&participants) };
-                let fails_at = now + self.options.timeout;
+                let state = State::Waiting { windows: self.blocking_windows(&participants) };
+                let deadline = now + self.options.timeout;
                 self.readers.entry(id).or_insert(Reader {
                     participants,
                     attempt: 0,
                     state,
                     barrier_ticket: None,
-                    fails_at,
+                    deadline,
                 });
             }
-            Input::Opened(id) => self.opened(now, id, &mut out),
+            Input::Opened(id) => self.on_opened(now, id, &mut out),
             Input::Leave(id) => {
                 self.readers.remove(&id);
             }
             Input::Tick => {}
         }
         self.expire(now, &mut out);
-        self.proceed(now, &mut out);
+        self.start_unblocked_work(now, &mut out);
         out
     }
 
     /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
-        self.readers.values().map(|reader| reader.fails_at).min()
+        self.readers.values().map(|reader| reader.deadline).min()
     }
 
     /// Returns true if a read of only this participant can start without waiting.
-    pub fn is_clear(&self, participant: ParticipantId) -> bool {
+    pub fn can_read_immediately(&self, participant: ParticipantId) -> bool {
         !self.unresolved.contains(&participant)
             && !self.commits.values().any(|window| window.overdue && window.unapplied.contains(&participant))
     }
@@ -228,19 +228,19 @@ impl SnapshotCoordinator {
     }
 
     /// Returns the windows that must close before these participants can be read.
-    fn windows(&self, participants: &BTreeSet<ParticipantId>) -> BTreeSet<TransactionId> {
+    fn blocking_windows(&self, participants: &BTreeSet<ParticipantId>) -> BTreeSet<TransactionId> {
         let blocking = self.commits.iter().filter(|(_, window)| window.blocks_read(participants));
         blocking.map(|(id, _)| *id).collect()
     }
 
-    fn opened(&mut self, now: Time, id: ReaderId, out: &mut Vec<Effect>) {
+    fn on_opened(&mut self, now: Time, id: ReaderId, out: &mut Vec<Effect>) {
         let Some(Reader { state: State::Opening { torn }, participants, .. }) = self.readers.get(&id) else { return };
         if !torn {
             self.readers.remove(&id);
             out.push(Effect::Use(id));
             return;
         }
-        let windows = self.windows(participants);
+        let windows = self.blocking_windows(participants);
         self.retry_after_conflict(now, id, windows);
     }
 
@@ -253,13 +253,14 @@ impl SnapshotCoordinator {
         reader.state = State::Waiting { windows };
         if reader.attempt >= attempts && reader.barrier_ticket.is_none() {
             reader.barrier_ticket = Some(ticket);
-            reader.fails_at = reader.fails_at.min(now + barrier_timeout);
+            reader.deadline = reader.deadline.min(now + barrier_timeout);
         }
     }
 
     fn expire(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let late: Vec<ReaderId> = self.readers.iter().filter(|(_, r)| r.fails_at <= now).map(|(id, _)| *id).collect();
-        for id in late {
+        let timed_out: Vec<ReaderId> =
+            self.readers.iter().filter(|(_, r)| r.deadline <= now).map(|(id, _)| *id).collect();
+        for id in timed_out {
             let Some(reader) = self.readers.remove(&id) else { continue };
             out.push(Effect::Fail(id, self.timeout_error(&reader)));
         }
@@ -271,7 +272,7 @@ impl SnapshotCoordinator {
             "timed out opening snapshots at the sites".to_string()
         } else if let Some(p) = reader.participants.intersection(&self.unresolved).next() {
             format!("{} has in-doubt transactions that are not resolved yet", self.options.names.of(*p))
-        } else if let Some(id) = self.windows(&reader.participants).first() {
+        } else if let Some(id) = self.blocking_windows(&reader.participants).first() {
             format!("timed out waiting for transaction {id} to commit at all sites")
         } else {
             "could not take a consistent snapshot due to concurrent commits".to_string()
@@ -281,10 +282,10 @@ impl SnapshotCoordinator {
     }
 
     /// Admits all commits and starts all read attempts that are no longer blocked.
-    fn proceed(&mut self, now: Time, out: &mut Vec<Effect>) {
+    fn start_unblocked_work(&mut self, now: Time, out: &mut Vec<Effect>) {
         loop {
             let commits: Vec<TransactionId> =
-                self.commits.iter().filter(|(_, window)| self.may_enter(window)).map(|(id, _)| *id).collect();
+                self.commits.iter().filter(|(_, window)| self.can_admit(window)).map(|(id, _)| *id).collect();
             for id in commits {
                 self.admit(id, out);
             }
@@ -294,17 +295,16 @@ impl SnapshotCoordinator {
                 return;
             }
             for id in ready {
-                self.attempt(now, id, out);
+                self.start_attempt(now, id, out);
             }
         }
     }
 
-    fn may_enter(&self, window: &Window) -> bool {
+    fn can_admit(&self, window: &Window) -> bool {
         let Some(ticket) = window.ticket else { return false };
-        !self
-            .readers
-            .values()
-            .any(|r| r.barrier_ticket.is_some_and(|gate| gate < ticket) && window.overlaps(&r.participants))
+        !self.readers.values().any(|r| {
+            r.barrier_ticket.is_some_and(|barrier_ticket| barrier_ticket < ticket) && window.overlaps(&r.participants)
+        })
     }
 
     fn admit(&mut self, id: TransactionId, out: &mut Vec<Effect>) {
@@ -324,19 +324,20 @@ impl SnapshotCoordinator {
         let closed = |id: &TransactionId| self.commits.get(id).is_none_or(|w| !w.blocks_read(&reader.participants));
         windows.iter().all(closed)
             && reader.participants.is_disjoint(&self.unresolved)
-            && (reader.barrier_ticket.is_none() || self.is_quiet(reader))
+            && (reader.barrier_ticket.is_none() || self.has_no_earlier_commits(reader))
     }
 
     /// Returns true if no window is open and no earlier commit is waiting. Applies to a reader that blocks commits.
-    fn is_quiet(&self, reader: &Reader) -> bool {
-        let before = |ticket: u64| reader.barrier_ticket.is_some_and(|gate| ticket < gate);
-        let earlier = |w: &Window| w.ticket.is_some_and(before) && w.overlaps(&reader.participants);
-        !self.commits.values().any(|window| window.blocks_read(&reader.participants) || earlier(window))
+    fn has_no_earlier_commits(&self, reader: &Reader) -> bool {
+        let precedes_barrier =
+            |ticket: u64| reader.barrier_ticket.is_some_and(|barrier_ticket| ticket < barrier_ticket);
+        let is_earlier_commit = |w: &Window| w.ticket.is_some_and(precedes_barrier) && w.overlaps(&reader.participants);
+        !self.commits.values().any(|window| window.blocks_read(&reader.participants) || is_earlier_commit(window))
     }
 
-    fn attempt(&mut self, now: Time, id: ReaderId, out: &mut Vec<Effect>) {
+    fn start_attempt(&mut self, now: Time, id: ReaderId, out: &mut Vec<Effect>) {
         let Some(reader) = self.readers.get(&id) else { return };
-        let windows = self.windows(&reader.participants);
+        let windows = self.blocking_windows(&reader.participants);
         let Some(reader) = self.readers.get_mut(&id) else { return };
         reader.attempt += 1;
         if windows.is_empty() {

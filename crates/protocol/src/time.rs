@@ -46,8 +46,8 @@ pub struct Backoff {
 impl Backoff {
     /// Returns the delay after the given number of consecutive failures.
     pub fn after(&self, failures: u32) -> Duration {
-        let doubled = 1_u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
-        self.initial_delay.saturating_mul(doubled).min(self.max_delay)
+        let factor = 1_u32.checked_shl(failures.saturating_sub(1)).unwrap_or(u32::MAX);
+        self.initial_delay.saturating_mul(factor).min(self.max_delay)
     }
 }
 

@@ -104,13 +104,13 @@ impl ViewManager {
         match input {
             Input::Join(incarnation) => {
                 let earlier =
-                    self.nodes.keys().filter(|known| known.node == incarnation.node && **known != incarnation);
+                    self.nodes.keys().filter(|existing| existing.node == incarnation.node && **existing != incarnation);
                 for earlier in earlier.copied().collect::<Vec<_>>() {
                     self.mark_lost(earlier, &mut out);
                 }
                 self.version += 1;
-                let entering = Node { state: State::Joining(self.version), last_heartbeat: now, acked_version: 0 };
-                self.nodes.entry(incarnation).or_insert(entering);
+                let joining = Node { state: State::Joining(self.version), last_heartbeat: now, acked_version: 0 };
+                self.nodes.entry(incarnation).or_insert(joining);
                 out.push(Effect::Broadcast);
             }
             Input::Heartbeat(incarnation) => {
@@ -135,22 +135,22 @@ impl ViewManager {
             }
             Input::Tick => {}
         }
-        let late = self
+        let expired = self
             .nodes
             .iter()
             .filter(|(_, node)| node.is_expired(self.options, now))
             .map(|(incarnation, _)| *incarnation);
-        for incarnation in late.collect::<Vec<_>>() {
+        for incarnation in expired.collect::<Vec<_>>() {
             self.mark_lost(incarnation, &mut out);
         }
-        self.proceed(&mut out);
+        self.complete_acknowledged_changes(&mut out);
         out
     }
 
     /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
-        let counts = |node: &&Node| matches!(node.state, State::Joining(_) | State::Member);
-        self.nodes.values().filter(counts).map(|node| node.lost_at(self.options)).min()
+        let is_in_view = |node: &&Node| matches!(node.state, State::Joining(_) | State::Member);
+        self.nodes.values().filter(is_in_view).map(|node| node.lost_at(self.options)).min()
     }
 
     /// Returns true if the node is in the view.
@@ -169,11 +169,11 @@ impl ViewManager {
     }
 
     /// Completes each join and removal that all members have acknowledged.
-    fn proceed(&mut self, out: &mut Vec<Effect>) {
+    fn complete_acknowledged_changes(&mut self, out: &mut Vec<Effect>) {
         loop {
             // Lost nodes no longer act, so their acknowledgements are not needed.
             let is_member = |node: &&Node| node.state == State::Member;
-            let known = self
+            let min_acked_version = self
                 .nodes
                 .values()
                 .filter(is_member)
@@ -185,7 +185,7 @@ impl ViewManager {
                 !self.nodes.keys().any(|other| other.node == incarnation.node && other < incarnation)
             };
             let ready = self.nodes.iter().find(|(incarnation, node)| match node.state {
-                State::Joining(since) | State::Removing(since) => since <= known && is_next(incarnation),
+                State::Joining(since) | State::Removing(since) => since <= min_acked_version && is_next(incarnation),
                 State::Member | State::Lost => false,
             });
             let Some(incarnation) = ready.map(|(incarnation, _)| *incarnation) else { return };
@@ -218,15 +218,15 @@ mod tests {
     use super::*;
     use atoll_model::NodeId;
 
-    const fn run(node: u16, run: u32) -> Incarnation {
-        Incarnation { node: NodeId(node), run }
+    const fn incarnation(node: u16, number: u32) -> Incarnation {
+        Incarnation { node: NodeId(node), number }
     }
 
-    const A: Incarnation = run(1, 1);
-    const B: Incarnation = run(2, 2);
-    const C: Incarnation = run(3, 3);
+    const A: Incarnation = incarnation(1, 1);
+    const B: Incarnation = incarnation(2, 2);
+    const C: Incarnation = incarnation(3, 3);
 
-    fn with_both(now: Time) -> ViewManager {
+    fn three_node_view(now: Time) -> ViewManager {
         let mut view = ViewManager::new(Options::default(), A);
         assert_eq!(view.step(now, Input::Join(B)), [Effect::Broadcast], "the managing node A must acknowledge too");
         assert_eq!(view.step(now, Input::Acknowledged(A, 2)), [Effect::Admit(B)]);
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn lost_node_is_fenced_and_then_removed() {
-        let mut view = with_both(Time(0));
+        let mut view = three_node_view(Time(0));
         assert_eq!(view.step(Time(900), Input::Heartbeat(C)), []);
         assert_eq!(view.wake_at(), Some(Time(1050)));
         assert_eq!(view.step(Time(1050), Input::Tick), [Effect::Fence(B)]);
@@ -253,8 +253,8 @@ mod tests {
 
     #[test]
     fn new_incarnation_is_admitted_after_old_one_is_removed() {
-        let mut view = with_both(Time(0));
-        let restarted = run(2, 4);
+        let mut view = three_node_view(Time(0));
+        let restarted = incarnation(2, 4);
         assert_eq!(view.step(Time(10), Input::Join(restarted)), [Effect::Fence(B), Effect::Broadcast]);
         assert_eq!(view.step(Time(20), Input::Acknowledged(C, 4)), []);
         assert_eq!(view.step(Time(30), Input::Fenced(B)), [Effect::Broadcast]);
@@ -265,8 +265,8 @@ mod tests {
 
     #[test]
     fn removal_waits_for_newly_admitted_node_to_acknowledge() {
-        let mut view = with_both(Time(0));
-        let restarted = run(3, 4);
+        let mut view = three_node_view(Time(0));
+        let restarted = incarnation(3, 4);
         assert_eq!(view.step(Time(10), Input::Join(restarted)), [Effect::Fence(C), Effect::Broadcast]);
         assert_eq!(view.step(Time(20), Input::Fenced(C)), [Effect::Broadcast]);
         assert_eq!(view.step(Time(30), Input::Left(B)), [Effect::Fence(B)]);
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn nodes_lost_together_do_not_wait_for_each_other() {
-        let mut view = with_both(Time(0));
+        let mut view = three_node_view(Time(0));
         assert_eq!(view.step(Time(1050), Input::Tick), [Effect::Fence(B), Effect::Fence(C)]);
         assert_eq!(view.step(Time(1060), Input::Fenced(B)), [Effect::Broadcast]);
         assert_eq!(view.step(Time(1060), Input::Acknowledged(A, 4)), [Effect::Removed(B)]);
@@ -288,8 +288,8 @@ mod tests {
 
     #[test]
     fn removes_incarnations_of_a_node_in_order() {
-        let mut view = with_both(Time(0));
-        let restarted = run(2, 4);
+        let mut view = three_node_view(Time(0));
+        let restarted = incarnation(2, 4);
         assert_eq!(view.step(Time(10), Input::Join(restarted)), [Effect::Fence(B), Effect::Broadcast]);
         assert_eq!(view.step(Time(20), Input::Left(restarted)), [Effect::Fence(restarted)]);
         assert_eq!(view.step(Time(30), Input::Fenced(restarted)), [Effect::Broadcast]);

@@ -20,13 +20,13 @@ fn faults(rng: &mut Rng, skew: u64) -> Faults {
         policy: [Policy::Raft, Policy::Bully, Policy::Seer][rng.below(3)],
         loss: rng.below(300),
         duplicates: rng.below(200),
-        slow: rng.below(200),
-        sleeps: rng.below(30),
+        delays: rng.below(200),
+        pauses: rng.below(30),
         crashes: rng.below(15),
         handovers: rng.below(30),
-        stops: rng.below(15),
+        majority_losses: rng.below(15),
         skew,
-        bug: InjectedBug::Nothing,
+        bug: InjectedBug::None,
     }
 }
 
@@ -41,16 +41,17 @@ fn survives_all_faults() -> Result<(), String> {
             if rng.chance(500) { Skew::new(200_000).expect("a skew of 20% is valid") } else { Options::default().skew };
         let options = Options { skew, ..Options::default() };
         let mut simulation =
-            HolderSimulation::new(seed, faults(&mut rng, skew.millionths().into()), options, trace == Trace::Printed);
+            HolderSimulation::new(seed, faults(&mut rng, skew.ppm().into()), options, trace == Trace::Printed);
         simulation.run();
         Ok(simulation.counts)
     };
     let ExplorationResult { total, runs, .. } = explore(campaign, |_: &Counts| true, run)?;
-    let happened = [total.epochs, total.renewals, total.begun, total.handed_over, total.done, total.fenced];
-    let enough = runs / 2;
+    let event_counts =
+        [total.epochs, total.renewals, total.terms_begun, total.handed_over, total.actions_applied, total.fenced];
+    let min_count = runs / 2;
     // A small number of runs may happen to contain few faults.
     assert!(
-        runs < 10 || happened.iter().all(|count| *count >= enough),
+        runs < 10 || event_counts.iter().all(|count| *count >= min_count),
         "too little activity in {runs} runs: {total:?}"
     );
     Ok(())
@@ -59,7 +60,7 @@ fn survives_all_faults() -> Result<(), String> {
 /// Returns true if some run violates an invariant. Used to verify that the checks can fail.
 fn is_detected(options: Options, change: impl Fn(Faults) -> Faults) -> bool {
     (0..400).any(|seed| {
-        let faults = change(faults(&mut Rng::new(seed ^ 0x5eed), u64::from(Options::default().skew.millionths())));
+        let faults = change(faults(&mut Rng::new(seed ^ 0x5eed), u64::from(Options::default().skew.ppm())));
         let mut simulation = HolderSimulation::new(seed, faults, options, false);
         catch_unwind(AssertUnwindSafe(|| simulation.run())).is_err()
     })
@@ -72,21 +73,21 @@ fn detects_clock_skew_beyond_the_bound() {
 
 #[test]
 fn detects_register_without_compare_and_set() {
-    assert!(is_detected(Options::default(), |faults| Faults { bug: InjectedBug::Register, ..faults }));
+    assert!(is_detected(Options::default(), |faults| Faults { bug: InjectedBug::NoCompareAndSet, ..faults }));
 }
 
 #[test]
 fn detects_missing_fences() {
-    assert!(is_detected(Options::default(), |faults| Faults { bug: InjectedBug::Fences, ..faults }));
+    assert!(is_detected(Options::default(), |faults| Faults { bug: InjectedBug::NoFencing, ..faults }));
 }
 
 impl std::ops::AddAssign for Counts {
     fn add_assign(&mut self, other: Counts) {
         self.epochs += other.epochs;
         self.renewals += other.renewals;
-        self.begun += other.begun;
+        self.terms_begun += other.terms_begun;
         self.handed_over += other.handed_over;
-        self.done += other.done;
+        self.actions_applied += other.actions_applied;
         self.fenced += other.fenced;
     }
 }

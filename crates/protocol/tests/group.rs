@@ -26,11 +26,11 @@ fn faults(seed: u64) -> Faults {
         cuts: up_to(20),
         crashes: up_to(10),
         wipes: up_to(10),
-        damages: up_to(4),
+        divergences: up_to(4),
         expiries: up_to(50),
-        epochs: 1 + up_to(15),
-        changes: up_to(600),
-        bug: InjectedBug::Nothing,
+        new_drivers: 1 + up_to(15),
+        config_changes: up_to(600),
+        bug: InjectedBug::None,
     }
 }
 
@@ -56,9 +56,9 @@ fn survives_all_faults() -> Result<(), String> {
         quorum_lost,
         ..
     } = total;
-    let happened = [committed, fenced, trimmed, wiped, diverged, voters_rebuilt, admitted, config_changes];
+    let event_counts = [committed, fenced, trimmed, wiped, diverged, voters_rebuilt, admitted, config_changes];
     assert!(
-        is_replay || happened.iter().all(|count| *count >= runs / 4),
+        is_replay || event_counts.iter().all(|count| *count >= runs / 4),
         "too little activity in {runs} runs: {total:?}"
     );
     assert!(quorum_lost <= runs / 50, "too many groups are left without a quorum in {runs} runs: {total:?}");
@@ -68,11 +68,11 @@ fn survives_all_faults() -> Result<(), String> {
 /// Asserts that some run detects the injected bug with the `expected` message. This verifies that the checks can fail.
 #[track_caller]
 fn assert_detected(bug: InjectedBug, expected: &str) {
-    let finds = |seed: &u64| {
+    let detects_bug = |seed: &u64| {
         let outcome = GroupSimulation::new(*seed, Faults { bug, ..faults(*seed) }, false).run_with_faults();
-        outcome.is_err_and(|found| found.contains(expected))
+        outcome.is_err_and(|message| message.contains(expected))
     };
-    let seed = (0..5000).find(finds).unwrap_or_else(|| panic!("no run with {bug:?} reported \"{expected}\""));
+    let seed = (0..5000).find(detects_bug).unwrap_or_else(|| panic!("no run with {bug:?} reported \"{expected}\""));
     println!("{bug:?}: seed {seed}");
 }
 

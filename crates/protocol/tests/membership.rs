@@ -17,7 +17,7 @@ use std::time::Duration;
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
-fn quick() -> Result<Options, Box<dyn std::error::Error>> {
+fn fast_options() -> Result<Options, Box<dyn std::error::Error>> {
     Ok(Options::new(Duration::from_secs(1), Duration::from_secs(3))?)
 }
 
@@ -38,28 +38,29 @@ fn run(test: &str, make: impl Fn(&mut Rng) -> (Size, Faults)) -> Result<Explorat
 
 #[test]
 fn survives_all_faults() -> TestResult {
-    let options = quick()?;
+    let options = fast_options()?;
     let ExplorationResult { total, runs, .. } = run("survives_all_faults", |rng| {
         let size = Size { nodes: 3 + rng.below(5), options, seconds: 60 + rng.below(120) as u64 };
         let faults = Faults {
             loss: rng.below(300),
             duplicates: rng.below(100),
-            slow: rng.below(50),
-            sleeps: rng.below(20),
+            delays: rng.below(50),
+            pauses: rng.below(20),
             crashes: rng.below(20),
             leaves: rng.below(10),
             cuts: rng.below(100),
             skew: rng.below(10_000),
-            refusing: rng.chance(300),
+            refuses_connections: rng.chance(300),
             ..Faults::default()
         };
         (size, faults)
     })?;
-    let happened = [total.refuted, total.rightly_down, total.left, total.restarts, total.pauses, total.wrongly_down];
-    let enough = runs / 2;
+    let event_counts =
+        [total.refuted, total.correctly_down, total.left, total.restarts, total.pauses, total.wrongly_down];
+    let min_count = runs / 2;
     // A small number of runs may happen to contain few faults.
     assert!(
-        runs < 10 || happened.iter().all(|count| *count >= enough),
+        runs < 10 || event_counts.iter().all(|count| *count >= min_count),
         "too little activity in {runs} runs: {total:?}"
     );
     Ok(())
@@ -86,10 +87,10 @@ fn a_tenth_of_the_messages_is_lost() -> TestResult {
 /// A node that resumes after a pause does not suspect its peers because of the heartbeats that it missed.
 #[test]
 fn paused_node_does_not_suspect_its_peers() -> TestResult {
-    let options = quick()?;
+    let options = fast_options()?;
     let ExplorationResult { total, .. } = run("paused_node_does_not_suspect_its_peers", |rng| {
         let size = Size { nodes: 2 + rng.below(4), options, seconds: 600 };
-        (size, Faults { sleeps: 50, sleeper: Some(rng.below(size.nodes)), ..Faults::default() })
+        (size, Faults { pauses: 50, pausing_node: Some(rng.below(size.nodes)), ..Faults::default() })
     })?;
     assert!(total.pauses > 0 && total.wrongly_down > 0, "{total:?}");
     assert_eq!(total.false_positives_without_pause, 0, "{total:?}");
@@ -99,7 +100,7 @@ fn paused_node_does_not_suspect_its_peers() -> TestResult {
 /// One node cannot reach another, but a third node can reach both.
 #[test]
 fn one_path_is_cut_in_one_direction() -> TestResult {
-    let options = quick()?;
+    let options = fast_options()?;
     let ExplorationResult { total, .. } = run("one_path_is_cut_in_one_direction", |rng| {
         let size = Size { nodes: 3 + rng.below(4), options, seconds: 300 };
         let from = rng.below(size.nodes);
@@ -115,7 +116,7 @@ fn one_path_is_cut_in_one_direction() -> TestResult {
 fn a_killed_process_is_down_everywhere_within_two_seconds() {
     for seed in 0..50 {
         let size = Size { nodes: 5, options: Options::default(), seconds: 0 };
-        let mut cluster = Cluster::new(seed, size, Faults { refusing: true, ..Faults::default() }, false);
+        let mut cluster = Cluster::new(seed, size, Faults { refuses_connections: true, ..Faults::default() }, false);
         cluster.advance(20_000 + seed * 137);
         let node = (seed % 5) as usize;
         let victim = NodeId(node as u16 + 1);
@@ -129,7 +130,7 @@ fn a_killed_process_is_down_everywhere_within_two_seconds() {
 /// The cluster has more nodes than fit in one gossip message.
 #[test]
 fn twenty_nodes_agree_in_time() -> TestResult {
-    let size = Size { nodes: 20, options: quick()?, seconds: 2 };
+    let size = Size { nodes: 20, options: fast_options()?, seconds: 2 };
     let mut cluster = Cluster::new(1, size, Faults { loss: 200, leaves: 50, ..Faults::default() }, false);
     cluster.run();
     println!("{:?}", cluster.counts);
@@ -144,7 +145,7 @@ impl std::ops::AddAssign for Counts {
         self.wrongly_down += other.wrongly_down;
         self.false_positives_without_pause += other.false_positives_without_pause;
         self.refuted += other.refuted;
-        self.rightly_down += other.rightly_down;
+        self.correctly_down += other.correctly_down;
         self.left += other.left;
         self.restarts += other.restarts;
         self.pauses += other.pauses;

@@ -27,22 +27,22 @@ fn state_machines_match_golden_scripts() -> TestResult {
     for path in files {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let expected = fs::read_to_string(&path)?;
-        let actual = play(&name, &expected).map_err(|e| format!("{}: {e}", path.display()))?;
+        let actual = run_script(&name, &expected).map_err(|e| format!("{}: {e}", path.display()))?;
         if update {
             fs::write(&path, actual)?;
         } else if actual != expected {
-            difference(&path, &expected, &actual, &mut diffs)?;
+            write_first_difference(&path, &expected, &actual, &mut diffs)?;
         }
     }
     if diffs.is_empty() { Ok(()) } else { Err(format!("{diffs}\nUPDATE=1 rewrites the scripts").into()) }
 }
 
 /// Runs a script and returns its text with the actual output.
-fn play(name: &str, text: &str) -> Result<String, String> {
+fn run_script(name: &str, text: &str) -> Result<String, String> {
     let mut out = String::new();
     let mut subject = script::subject(name)?;
     let mut last_wake = None;
-    for (at, line) in text.lines().enumerate() {
+    for (line_index, line) in text.lines().enumerate() {
         if line.starts_with(' ') {
             continue;
         }
@@ -52,7 +52,7 @@ fn play(name: &str, text: &str) -> Result<String, String> {
             subject = script::subject(name)?;
             last_wake = None;
         } else if !line.is_empty() && !line.starts_with('#') {
-            let effects = subject.input(line).map_err(|e| format!("line {}: {line}: {e}", at + 1))?;
+            let effects = subject.input(line).map_err(|e| format!("line {}: {line}: {e}", line_index + 1))?;
             let wake = subject.wake_at();
             let changed = (wake != last_wake).then(|| wake.map_or("(no alarm)".into(), |t| format!("(alarm at {t})")));
             for line in effects.into_iter().chain(changed) {
@@ -65,15 +65,15 @@ fn play(name: &str, text: &str) -> Result<String, String> {
 }
 
 /// Writes the first difference between the expected and actual text to `out`, with context.
-fn difference(path: &Path, expected: &str, actual: &str, out: &mut String) -> std::fmt::Result {
+fn write_first_difference(path: &Path, expected: &str, actual: &str, out: &mut String) -> std::fmt::Result {
     let (expected, actual): (Vec<&str>, Vec<&str>) = (expected.lines().collect(), actual.lines().collect());
-    let same = expected.iter().zip(&actual).take_while(|(w, p)| w == p).count();
-    writeln!(out, "{}:{}", path.display(), same + 1)?;
-    for line in &expected[same.saturating_sub(4)..same] {
+    let common_lines = expected.iter().zip(&actual).take_while(|(w, p)| w == p).count();
+    writeln!(out, "{}:{}", path.display(), common_lines + 1)?;
+    for line in &expected[common_lines.saturating_sub(4)..common_lines] {
         writeln!(out, "      {line}")?;
     }
     for (label, lines) in [("script ", &expected), ("machine", &actual)] {
-        for line in lines.iter().skip(same).take(4) {
+        for line in lines.iter().skip(common_lines).take(4) {
             writeln!(out, "{label} {line}")?;
         }
     }

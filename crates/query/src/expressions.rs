@@ -9,7 +9,7 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 /// Returns the merged schema of a node's inputs, which its expressions can reference.
-pub(crate) fn inputs(node: &LogicalPlan) -> DFSchema {
+pub(crate) fn input_schema(node: &LogicalPlan) -> DFSchema {
     let mut schema = DFSchema::empty();
     for input in node.inputs() {
         schema.merge(input.schema());

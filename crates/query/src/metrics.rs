@@ -7,23 +7,23 @@ use std::sync::OnceLock;
 const NAME: &str = "atoll_statement_fragments_total";
 
 /// The upper bound and label of each bucket.
-const CLASSES: [(usize, &str); 5] = [(0, "0"), (1, "1"), (4, "2-4"), (16, "5-16"), (usize::MAX, "17+")];
+const BUCKETS: [(usize, &str); 5] = [(0, "0"), (1, "1"), (4, "2-4"), (16, "5-16"), (usize::MAX, "17+")];
 
 /// Counts a statement that accessed `fragments` fragments.
 pub(crate) fn record_statement(fragments: usize) {
-    static COUNTERS: OnceLock<[Counter; CLASSES.len()]> = OnceLock::new();
+    static COUNTERS: OnceLock<[Counter; BUCKETS.len()]> = OnceLock::new();
     // Initialize lazily, because the recorder is installed by the time the first statement runs.
     let counters = COUNTERS.get_or_init(|| {
         describe_counter!(NAME, "Planned and keyed statements, by the number of fragments that remain after reduction");
-        CLASSES.map(|(_, name)| counter!(NAME, "fragments" => name))
+        BUCKETS.map(|(_, name)| counter!(NAME, "fragments" => name))
     });
-    if let Some(class) = CLASSES.iter().position(|(end, _)| fragments <= *end) {
-        counters[class].increment(1);
+    if let Some(bucket) = BUCKETS.iter().position(|(end, _)| fragments <= *end) {
+        counters[bucket].increment(1);
     }
 }
 
 /// Counts an execution of a small plan.
-pub(crate) fn record_small_plan(answered: bool) {
+pub(crate) fn record_small_plan(completed: bool) {
     const NAME: &str = "atoll_small_plans_total";
     static COUNTERS: OnceLock<[Counter; 2]> = OnceLock::new();
     let counters = COUNTERS.get_or_init(|| {
@@ -33,5 +33,5 @@ pub(crate) fn record_small_plan(answered: bool) {
         );
         ["gave_up", "answered"].map(|outcome| counter!(NAME, "outcome" => outcome))
     });
-    counters[usize::from(answered)].increment(1);
+    counters[usize::from(completed)].increment(1);
 }

@@ -23,8 +23,8 @@ pub(crate) fn from_batch(batch: &RecordBatch, types: &[SqlType]) -> Result<Vec<R
     let mut rows: Vec<Row> = (0..batch.num_rows()).map(|_| Vec::with_capacity(types.len())).collect();
     for (column, ty) in batch.columns().iter().zip(types) {
         let column = cast_to_sql_type(column, ty)?;
-        for (at, row) in rows.iter_mut().enumerate() {
-            row.push(read(&column, at, ty)?);
+        for (index, row) in rows.iter_mut().enumerate() {
+            row.push(read(&column, index, ty)?);
         }
     }
     Ok(rows)
@@ -39,8 +39,8 @@ pub(crate) fn number(n: u64) -> Value {
 ///
 /// # Errors
 /// `CannotCoerce`.
-pub(crate) fn value_at(array: &ArrayRef, at: usize, ty: &SqlType) -> Result<Value> {
-    read(&cast_to_sql_type(array, ty)?, at, ty)
+pub(crate) fn value_at(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
+    read(&cast_to_sql_type(array, ty)?, index, ty)
 }
 
 /// Casts an array to the Arrow type that represents a SQL type.
@@ -58,17 +58,17 @@ pub(crate) fn cast_to_sql_type(column: &ArrayRef, ty: &SqlType) -> Result<ArrayR
         .map_err(|e| Error::new(ErrorKind::CannotCoerce, format!("cannot read {} as {ty}: {e}", column.data_type())))
 }
 
-fn read(array: &ArrayRef, at: usize, ty: &SqlType) -> Result<Value> {
+fn read(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
     match ty {
         // The elements' Arrow type may differ from the one for the declared item type.
-        SqlType::Array(item) if !array.is_null(at) => {
+        SqlType::Array(item) if !array.is_null(index) => {
             let list = array.as_list_opt::<i32>().ok_or_else(|| {
                 Error::new(ErrorKind::CannotCoerce, format!("cannot read {} as {ty}", array.data_type()))
             })?;
-            let items = cast_to_sql_type(&list.value(at), item)?;
+            let items = cast_to_sql_type(&list.value(index), item)?;
             Ok(Value::Array((0..items.len()).map(|i| read(&items, i, item)).collect::<Result<_>>()?))
         }
-        _ => atoll_ports::rows::value_at(array, at, ty),
+        _ => atoll_ports::rows::value_at(array, index, ty),
     }
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn to_batch(schema: &SchemaRef, types: &[SqlType], rows: &[impl AsRef
     let columns = types
         .iter()
         .enumerate()
-        .map(|(at, ty)| build(ty, rows.len(), rows.iter().map(|r| &r.as_ref()[at])))
+        .map(|(index, ty)| build(ty, rows.len(), rows.iter().map(|r| &r.as_ref()[index])))
         .collect::<Result<Vec<_>>>()?;
     let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
     RecordBatch::try_new_with_options(schema.clone(), columns, &options)

@@ -4,8 +4,8 @@ mod world;
 
 use world::{Client, TestResult, TestServer};
 
-async fn with_sites(world: &TestServer) -> Result<Client, Box<dyn std::error::Error>> {
-    let mut c = world.session("atoll").await?;
+async fn with_sites(fixture: &TestServer) -> Result<Client, Box<dyn std::error::Error>> {
+    let mut c = fixture.session("atoll").await?;
     c.run("CREATE SITE a; CREATE SITE b; CREATE SITE c; CREATE SITE d").await?;
     c.run("CREATE SITE g ENGINE quorum OPTIONS (members 'a, b, c')").await?;
     Ok(c)
@@ -13,8 +13,8 @@ async fn with_sites(world: &TestServer) -> Result<Client, Box<dyn std::error::Er
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn creates_uses_and_lists_groups() -> TestResult {
-    let world = TestServer::new().await?;
-    let mut c = with_sites(&world).await?;
+    let fixture = TestServer::new().await?;
+    let mut c = with_sites(&fixture).await?;
     c.run("CREATE TABLE t (id int PRIMARY KEY) TABLESPACE g").await?;
     c.run(
         "CREATE TABLE u (id int) WITH (sites = 'a, b, c, d', replication = 'quorum', failures = 1, election = bully)",
@@ -44,8 +44,8 @@ async fn creates_uses_and_lists_groups() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replication_options_are_applied_or_rejected() -> TestResult {
-    let world = TestServer::new().await?;
-    let mut c = with_sites(&world).await?;
+    let fixture = TestServer::new().await?;
+    let mut c = with_sites(&fixture).await?;
     c.run("CREATE TABLE plain (id int PRIMARY KEY) PARTITION BY LIST (id)").await?;
     c.run("CREATE TABLE agreed (id int PRIMARY KEY) PARTITION BY LIST (id) WITH (sites = 'g', replication = 'quorum')")
         .await?;

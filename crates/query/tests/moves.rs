@@ -27,8 +27,8 @@ async fn wait_for_rows(client: &mut Client, sql: &str, expected: &[&str]) -> Tes
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moves_fragments_with_sql() -> TestResult {
-    let world = TestServer::new().await?;
-    let mut c = world.session("atoll").await?;
+    let fixture = TestServer::new().await?;
+    let mut c = fixture.session("atoll").await?;
     c.run(
         "CREATE SITE a; CREATE SITE b; CREATE ROLE guest LOGIN;
          CREATE TABLE users (uid int PRIMARY KEY, region text) PARTITION BY LIST (region);
@@ -61,7 +61,7 @@ async fn moves_fragments_with_sql() -> TestResult {
     assert_eq!(c.error_sqlstate("CANCEL MOVE OF FRAGMENT users_x").await, "55000");
     assert_eq!(c.error_sqlstate("BEGIN; MOVE FRAGMENT users_x TO a").await, "25001");
     c.run("ROLLBACK").await?;
-    assert_eq!(world.session("guest").await?.error_sqlstate("MOVE FRAGMENT users_x TO a").await, "42501");
+    assert_eq!(fixture.session("guest").await?.error_sqlstate("MOVE FRAGMENT users_x TO a").await, "42501");
     Ok(())
 }
 
@@ -69,8 +69,8 @@ async fn moves_fragments_with_sql() -> TestResult {
 async fn writes_continue_while_a_replica_is_down() -> TestResult {
     let mut server = Server::start().await?;
     let database = server.database().await?;
-    let world = TestServer::new().await?;
-    let mut c = world.session("atoll").await?;
+    let fixture = TestServer::new().await?;
+    let mut c = fixture.session("atoll").await?;
     let site = format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", server.url(&database));
     c.run(&site).await?;
     c.run(
@@ -91,8 +91,8 @@ async fn writes_continue_while_a_replica_is_down() -> TestResult {
     assert_eq!(c.run("UPDATE t SET n = id + 10000 WHERE id BETWEEN 101 AND 200").await?, ["UPDATE 100"]);
     // The stale replica still has these values in other rows.
     assert_eq!(c.run("INSERT INTO t SELECT -g, g FROM generate_series(1, 200) g").await?, ["INSERT 0 200"]);
-    let whole = "SELECT count(*), sum(id), sum(n) FROM t";
-    let expected = c.run(whole).await?;
+    let totals_query = "SELECT count(*), sum(id), sum(n) FROM t";
+    let expected = c.run(totals_query).await?;
     assert_eq!(c.error_sqlstate("INSERT INTO strict VALUES (1)").await, "08006");
     assert_eq!(c.error_sqlstate("ALTER TABLE t ADD COLUMN x int").await, "55000");
     assert_eq!(c.error_sqlstate("TRUNCATE t").await, "55000");
@@ -101,7 +101,7 @@ async fn writes_continue_while_a_replica_is_down() -> TestResult {
     wait_for_rows(&mut c, states, &["a serving", "pg serving"]).await?;
     for _ in 0..4 {
         // Repeat the query, so that both replicas are read.
-        assert_eq!(c.run(whole).await?, expected);
+        assert_eq!(c.run(totals_query).await?, expected);
     }
     assert_eq!(c.run("INSERT INTO strict VALUES (1)").await?, ["INSERT 0 1"]);
     c.run("ALTER TABLE t SET (on_replica_down = 'refuse')").await?;
@@ -115,8 +115,8 @@ async fn writes_continue_while_a_replica_is_down() -> TestResult {
 async fn transaction_block_gets_a_retryable_error() -> TestResult {
     let mut server = Server::start().await?;
     let database = server.database().await?;
-    let world = TestServer::new().await?;
-    let mut c = world.session("atoll").await?;
+    let fixture = TestServer::new().await?;
+    let mut c = fixture.session("atoll").await?;
     c.run(&format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", server.url(&database))).await?;
     c.run("CREATE SITE a; CREATE TABLE t (id int PRIMARY KEY) WITH (sites = 'a, pg', replication = 'all', on_replica_down = 'catch_up')")
         .await?;

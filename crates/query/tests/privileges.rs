@@ -9,8 +9,8 @@ use world::{TestResult, TestServer};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn privileges_are_checked_per_session() -> TestResult {
-    let world = TestServer::new().await?;
-    let mut atoll = world.session("atoll").await?;
+    let fixture = TestServer::new().await?;
+    let mut atoll = fixture.session("atoll").await?;
     atoll
         .run(
             "CREATE ROLE ann LOGIN; CREATE ROLE bob LOGIN;
@@ -18,7 +18,7 @@ async fn privileges_are_checked_per_session() -> TestResult {
              INSERT INTO t VALUES (1, 10), (2, 20);",
         )
         .await?;
-    let (mut ann, mut bob) = (world.session("ann").await?, world.session("bob").await?);
+    let (mut ann, mut bob) = (fixture.session("ann").await?, fixture.session("bob").await?);
     // The same statement is bound separately for each of three sessions, and rejected for two of them, also on the
     // keyed path.
     let keyed = "SELECT n FROM t WHERE id = 1";
@@ -59,8 +59,8 @@ async fn privileges_are_checked_per_session() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_operations_require_an_administrator() -> TestResult {
-    let world = TestServer::new().await?;
-    let mut atoll = world.session("atoll").await?;
+    let fixture = TestServer::new().await?;
+    let mut atoll = fixture.session("atoll").await?;
     atoll
         .run(
             "CREATE ROLE ann LOGIN; CREATE ROLE boss LOGIN CREATEROLE; CREATE SITE a; CREATE SITE b;
@@ -68,7 +68,7 @@ async fn cluster_operations_require_an_administrator() -> TestResult {
              GRANT ALL ON t TO ann",
         )
         .await?;
-    let mut ann = world.session("ann").await?;
+    let mut ann = fixture.session("ann").await?;
     let admin_statements = [
         "CREATE SITE c",
         "DROP SITE b",
@@ -82,7 +82,7 @@ async fn cluster_operations_require_an_administrator() -> TestResult {
         assert_eq!(ann.error_sqlstate(statement).await, "42501", "{statement}");
     }
     // CREATEROLE does not allow becoming an administrator.
-    let mut boss = world.session("boss").await?;
+    let mut boss = fixture.session("boss").await?;
     assert_eq!(boss.error_sqlstate("CREATE ROLE atoll_admin").await, "42501");
     atoll.run("CREATE ROLE atoll_admin").await?;
     assert_eq!(boss.error_sqlstate("GRANT atoll_admin TO boss").await, "42501");
@@ -125,8 +125,8 @@ async fn cluster_operations_require_an_administrator() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fragments_and_keys_use_their_tables_privileges() -> TestResult {
-    let world = TestServer::new().await?;
-    let mut atoll = world.session("atoll").await?;
+    let fixture = TestServer::new().await?;
+    let mut atoll = fixture.session("atoll").await?;
     atoll
         .run(
             "CREATE ROLE ann LOGIN; CREATE ROLE bob LOGIN; GRANT CREATE ON SCHEMA public TO ann;
@@ -134,7 +134,7 @@ async fn fragments_and_keys_use_their_tables_privileges() -> TestResult {
              INSERT INTO late VALUES (1, 1); ALTER TABLE late OWNER TO ann; GRANT SELECT ON late TO bob;",
         )
         .await?;
-    let (mut ann, mut bob) = (world.session("ann").await?, world.session("bob").await?);
+    let (mut ann, mut bob) = (fixture.session("ann").await?, fixture.session("bob").await?);
     ann.run(
         "CREATE TABLE f (id int PRIMARY KEY, k text) PARTITION BY LIST (k);
          CREATE TABLE f_x PARTITION OF f FOR VALUES IN ('x'); INSERT INTO f VALUES (1, 'x')",
@@ -165,7 +165,7 @@ async fn fragments_and_keys_use_their_tables_privileges() -> TestResult {
         .await?;
     assert_eq!(ann.error_sqlstate("TRUNCATE p CASCADE").await, "42501");
     // An unprivileged role gets the permission error instead of any other error.
-    for (statement, owner) in [
+    for (statement, owner_sqlstate) in [
         ("TRUNCATE p", "0A000"),
         ("ALTER TABLE p ADD COLUMN id int", "42701"),
         ("ALTER TABLE f_x ADD COLUMN n int", "0A000"),
@@ -173,7 +173,7 @@ async fn fragments_and_keys_use_their_tables_privileges() -> TestResult {
         ("ALTER VIEW p OWNER TO atoll", "42809"),
     ] {
         assert_eq!(bob.error_sqlstate(statement).await, "42501", "{statement}");
-        assert_eq!(atoll.error_sqlstate(statement).await, owner, "{statement}");
+        assert_eq!(atoll.error_sqlstate(statement).await, owner_sqlstate, "{statement}");
     }
     atoll.run("CREATE SEQUENCE s").await?;
     assert_eq!(bob.error_sqlstate("TRUNCATE s").await, "42809");
@@ -198,8 +198,8 @@ async fn fragments_and_keys_use_their_tables_privileges() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn catalogs_show_roles_and_no_passwords() -> TestResult {
-    let world = TestServer::new().await?;
-    let mut atoll = world.session("atoll").await?;
+    let fixture = TestServer::new().await?;
+    let mut atoll = fixture.session("atoll").await?;
     atoll
         .run(
             "CREATE ROLE staff; CREATE ROLE ann LOGIN PASSWORD 'secret' VALID UNTIL '2001-01-01' IN ROLE staff;
@@ -207,8 +207,8 @@ async fn catalogs_show_roles_and_no_passwords() -> TestResult {
              CREATE TABLE t (id int PRIMARY KEY); GRANT SELECT ON t TO bob WITH GRANT OPTION; GRANT INSERT ON t TO PUBLIC",
         )
         .await?;
-    assert!(world.engine.credentials("ann").is_none(), "the password has expired");
-    assert!(matches!(world.engine.credentials("bob"), Some(Credentials::Scram(_))));
+    assert!(fixture.engine.credentials("ann").is_none(), "the password has expired");
+    assert!(matches!(fixture.engine.credentials("bob"), Some(Credentials::Scram(_))));
     assert_eq!(
         atoll.run("SELECT array_to_string(relacl, ' ') FROM pg_class WHERE relname = 't'").await?,
         ["atoll=arwdDxt/atoll bob=r*/atoll =a/atoll"]
@@ -246,7 +246,7 @@ async fn catalogs_show_roles_and_no_passwords() -> TestResult {
     }
     assert!(!shown.iter().any(|line| line.contains("SCRAM") || line.contains("secret")), "{shown:?}");
     // A role can change its own password, but no other attribute.
-    let mut bob = world.session("bob").await?;
+    let mut bob = fixture.session("bob").await?;
     bob.run("ALTER ROLE bob PASSWORD 'another'").await?;
     for statement in
         ["ALTER ROLE bob SUPERUSER", "ALTER ROLE bob CREATEROLE", "ALTER ROLE ann PASSWORD 'x'", "DROP ROLE ann"]
@@ -259,8 +259,8 @@ async fn catalogs_show_roles_and_no_passwords() -> TestResult {
 /// A transaction keeps its snapshot of the data, but not of its user's privileges.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoke_applies_to_open_transactions() -> TestResult {
-    let world = TestServer::new().await?;
-    let mut atoll = world.session("atoll").await?;
+    let fixture = TestServer::new().await?;
+    let mut atoll = fixture.session("atoll").await?;
     atoll
         .run(
             "CREATE ROLE eve LOGIN; CREATE ROLE ann; CREATE ROLE staff; CREATE ROLE atoll_admin;
@@ -269,7 +269,7 @@ async fn revoke_applies_to_open_transactions() -> TestResult {
              CREATE VIEW v AS SELECT n FROM pub; ALTER VIEW v OWNER TO ann; GRANT SELECT ON v TO eve; CREATE SEQUENCE s",
         )
         .await?;
-    let mut eve = world.session("eve").await?;
+    let mut eve = fixture.session("eve").await?;
     eve.run("PREPARE p AS SELECT n FROM pub WHERE id = 1").await?;
     let mut not_rejected = vec![];
     for isolation in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
@@ -305,9 +305,9 @@ async fn revoke_applies_to_open_transactions() -> TestResult {
                      REVOKE ALL ON pub FROM eve, ann; REVOKE ALL ON s FROM eve; REVOKE staff, atoll_admin FROM eve",
                 )
                 .await?;
-            let found = eve.run(statement).await;
-            if !matches!(&found, Err(error) if error.kind().sqlstate() == "42501") {
-                not_rejected.push(format!("{isolation}: {statement}: {found:?}"));
+            let result = eve.run(statement).await;
+            if !matches!(&result, Err(error) if error.kind().sqlstate() == "42501") {
+                not_rejected.push(format!("{isolation}: {statement}: {result:?}"));
             }
             eve.run("ROLLBACK").await?;
         }
@@ -328,8 +328,8 @@ async fn revoke_applies_to_open_transactions() -> TestResult {
 /// Covers the statement forms that could read a table without a privilege check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn privilege_checks_cannot_be_bypassed() -> TestResult {
-    let world = TestServer::new().await?;
-    let mut atoll = world.session("atoll").await?;
+    let fixture = TestServer::new().await?;
+    let mut atoll = fixture.session("atoll").await?;
     atoll
         .run(
             "CREATE ROLE bob LOGIN; GRANT CREATE ON SCHEMA public TO bob; CREATE TABLE secret (id int PRIMARY KEY, v text);
@@ -337,7 +337,7 @@ async fn privilege_checks_cannot_be_bypassed() -> TestResult {
              CREATE SEQUENCE s; ALTER TABLE own OWNER TO bob; INSERT INTO own VALUES (1, 'o')",
         )
         .await?;
-    let mut bob = world.session("bob").await?;
+    let mut bob = fixture.session("bob").await?;
     let mut bypasses = vec![];
     for statement in [
         "TABLE secret",
@@ -375,9 +375,9 @@ async fn privilege_checks_cannot_be_bypassed() -> TestResult {
         "INSERT INTO own VALUES (nextval('s'), 'x')",
         "SELECT * FROM own WHERE id = 1 AND v = (SELECT v FROM secret WHERE id = 1)",
     ] {
-        let found: Result<Vec<String>> = bob.run(statement).await;
-        if !matches!(&found, Err(error) if error.kind().sqlstate() == "42501") {
-            bypasses.push(format!("{statement}: {found:?}"));
+        let result: Result<Vec<String>> = bob.run(statement).await;
+        if !matches!(&result, Err(error) if error.kind().sqlstate() == "42501") {
+            bypasses.push(format!("{statement}: {result:?}"));
         }
     }
     assert!(bypasses.is_empty(), "{bypasses:#?}");

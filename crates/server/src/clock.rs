@@ -51,7 +51,7 @@ impl Clock {
         let mut lease = self.lease.lock().await;
         let lease = match &mut *lease {
             Some(lease) => lease,
-            unread => unread.insert(self.read().await?),
+            unread => unread.insert(self.load_lease().await?),
         };
         let first = lease.next.max(wall);
         let end = first + u64::from(count);
@@ -67,14 +67,14 @@ impl Clock {
         Ok((first..end).map(Timestamp).collect())
     }
 
-    async fn read(&self) -> Result<Lease> {
+    async fn load_lease(&self) -> Result<Lease> {
         let store = self.store.clone();
         // Opening the key space creates files the first time.
         let space = tokio::task::spawn_blocking(move || store.space(SPACE)).await;
         let space = space.map_err(|panic| Error::internal(panic.to_string()))??;
-        let damaged = |_| Error::new(ErrorKind::DataCorrupted, "stored timestamp limit is corrupt");
+        let corrupt_error = |_| Error::new(ErrorKind::DataCorrupted, "stored timestamp limit is corrupt");
         let limit = match self.store.begin(TxnOptions::default()).get(&space, LIMIT)? {
-            Some(stored) => u64::from_le_bytes(stored.payload().try_into().map_err(damaged)?),
+            Some(stored) => u64::from_le_bytes(stored.payload().try_into().map_err(corrupt_error)?),
             None => 0,
         };
         Ok(Lease { space, next: limit, limit })

@@ -47,10 +47,10 @@ fn sample(store: &Store) {
 /// databases.
 pub fn tables(cluster: &dyn Cluster) -> Vec<TableMetrics> {
     let catalog = cluster.catalog();
-    let lost = |table: &Table| table.fragments.iter().filter(|fragment| fragment.lost).count();
+    let lost_count = |table: &Table| table.fragments.iter().filter(|fragment| fragment.lost).count();
     let mut tables: Vec<_> = catalog.tables.values().collect();
     // List tables with lost fragments first, so that the limit cannot hide them from the alert.
-    tables.sort_by_key(|table| lost(table) == 0);
+    tables.sort_by_key(|table| lost_count(table) == 0);
     let tables = tables.into_iter().take(MAX_TABLES).map(|table| {
         let sizes = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id));
         let (rows, bytes) = sizes.fold((0, 0), |(rows, bytes), size| (rows + size.rows, bytes + size.bytes));
@@ -59,7 +59,7 @@ pub fn tables(cluster: &dyn Cluster) -> Vec<TableMetrics> {
             rows,
             bytes,
             fragments: table.fragments.len(),
-            lost_fragments: lost(table),
+            lost_fragments: lost_count(table),
         }
     });
     tables.collect()

@@ -11,7 +11,7 @@ use crate::config::ServeConfig;
 use crate::units::ByteSize;
 
 /// The memory size assumed if the system reports none.
-const FALLBACK: ByteSize = ByteSize::mib(2048);
+const FALLBACK_MEMORY: ByteSize = ByteSize::mib(2048);
 
 /// The memory sizes that a server runs with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub fn share(servers: u16) -> ByteSize {
 
 fn available() -> ByteSize {
     static AVAILABLE: OnceLock<ByteSize> = OnceLock::new();
-    *AVAILABLE.get_or_init(|| detect(Path::new("/")).map_or(FALLBACK, |bytes| ByteSize::mib(bytes >> 20)))
+    *AVAILABLE.get_or_init(|| detect(Path::new("/")).map_or(FALLBACK_MEMORY, |bytes| ByteSize::mib(bytes >> 20)))
 }
 
 /// Reads the available bytes from the `/proc` and cgroup file systems below `root`.
@@ -71,7 +71,7 @@ fn cgroup_limit(root: &Path, mount: &str, cgroups: &str) -> Option<u64> {
         ["cgroup", _, options] if has_memory(options) => false,
         _ => return None,
     };
-    let own = cgroups.lines().find_map(|line| {
+    let cgroup_path = cgroups.lines().find_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
         let is_match = if is_v2 { controllers.is_empty() } else { has_memory(controllers) };
         is_match.then_some(path)
@@ -79,7 +79,7 @@ fn cgroup_limit(root: &Path, mount: &str, cgroups: &str) -> Option<u64> {
     // In a container, the mount may show only a subtree of the hierarchy.
     let mut fields = location.split(' ').skip(3);
     let (subtree, mount_point) = (fields.next()?, root.join(fields.next()?.trim_start_matches('/')));
-    let directory = mount_point.join(Path::new(own).strip_prefix(subtree).ok()?);
+    let directory = mount_point.join(Path::new(cgroup_path).strip_prefix(subtree).ok()?);
     let groups = directory.ancestors().take_while(|group| group.starts_with(&mount_point));
     let limits = groups.flat_map(|group| {
         let limit = |file: &str| read(&group.join(file)).trim().parse::<u64>().ok();
@@ -129,11 +129,11 @@ mod tests {
     #[test]
     fn the_lowest_v2_limit_of_all_ancestors_applies() {
         let mounts = "30 20 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw\n";
-        let of = |files: &[(&str, &str)]| detect_with("0::/a/b\n", mounts, files);
-        assert_eq!(of(&[("a/b/memory.max", "max\n"), ("other/memory.max", "1\n")]), Some(8 << 30));
-        assert_eq!(of(&[("a/b/memory.max", "3000\n"), ("a/memory.max", "2000\n")]), Some(2000));
-        assert_eq!(of(&[("a/b/memory.max", "3000\n"), ("a/b/memory.high", "1000\n")]), Some(1000));
-        assert_eq!(of(&[("a/memory.max", "17179869184\n")]), Some(8 << 30));
+        let detect_v2 = |files: &[(&str, &str)]| detect_with("0::/a/b\n", mounts, files);
+        assert_eq!(detect_v2(&[("a/b/memory.max", "max\n"), ("other/memory.max", "1\n")]), Some(8 << 30));
+        assert_eq!(detect_v2(&[("a/b/memory.max", "3000\n"), ("a/memory.max", "2000\n")]), Some(2000));
+        assert_eq!(detect_v2(&[("a/b/memory.max", "3000\n"), ("a/b/memory.high", "1000\n")]), Some(1000));
+        assert_eq!(detect_v2(&[("a/memory.max", "17179869184\n")]), Some(8 << 30));
         // A container with a cgroup namespace.
         assert_eq!(detect_with("0::/\n", mounts, &[("memory.max", "4000\n")]), Some(4000));
     }
@@ -159,12 +159,15 @@ mod tests {
 
     #[test]
     fn defaults_follow_the_total_and_explicit_sizes_win() {
-        let of = |toml: &str| {
+        let sizes_in_mib = |toml: &str| {
             let sizes = MemorySizes::of(&toml::from_str(toml).expect("a valid configuration"));
             [sizes.queries, sizes.columns, sizes.blocks].map(|size| size.0 >> 20)
         };
-        assert_eq!(of("limits.total_memory = '24 GiB'"), [6144, 6144, 1536]);
-        assert_eq!(of("limits.total_memory = '1 MiB'"), [32, 8, 8]);
-        assert_eq!(of("limits.total_memory = '1 GiB'\nlimits.memory = '2 GiB'\ncache.columns = 0"), [2048, 0, 64]);
+        assert_eq!(sizes_in_mib("limits.total_memory = '24 GiB'"), [6144, 6144, 1536]);
+        assert_eq!(sizes_in_mib("limits.total_memory = '1 MiB'"), [32, 8, 8]);
+        assert_eq!(
+            sizes_in_mib("limits.total_memory = '1 GiB'\nlimits.memory = '2 GiB'\ncache.columns = 0"),
+            [2048, 0, 64]
+        );
     }
 }

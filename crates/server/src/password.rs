@@ -24,8 +24,8 @@ const USER: &str = "atoll";
 pub fn parse_password_file(bytes: &[u8]) -> Result<String> {
     let text = text_file::decode(bytes).map_err(|e| Error::new(ErrorKind::InvalidEncoding, e.to_string()))?;
     let line = text.lines().next().filter(|line| !line.is_empty());
-    let none = || Error::new(ErrorKind::InvalidParameterValue, "first line of the password file is empty");
-    line.map(str::to_owned).ok_or_else(none)
+    let empty_error = || Error::new(ErrorKind::InvalidParameterValue, "first line of the password file is empty");
+    line.map(str::to_owned).ok_or_else(empty_error)
 }
 
 /// Sets the initial password in the background, if one is given. The returned channel holds true until that is done.

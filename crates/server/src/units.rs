@@ -158,8 +158,10 @@ pub struct HostPort(String);
 impl HostPort {
     /// Resolves the address to listen on, preferring IPv4. The lookup blocks.
     pub fn resolve(&self) -> Result<SocketAddr, String> {
-        let found = self.0.to_socket_addrs().map_err(|error| format!("could not resolve `{self}`: {error}"))?;
-        found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| format!("could not resolve `{self}`: it has no address"))
+        let addresses = self.0.to_socket_addrs().map_err(|error| format!("could not resolve `{self}`: {error}"))?;
+        addresses
+            .min_by_key(SocketAddr::is_ipv6)
+            .ok_or_else(|| format!("could not resolve `{self}`: it has no address"))
     }
 }
 

@@ -26,7 +26,7 @@ use crate::memory::MemorySizes;
 use crate::{cluster, password, process};
 
 /// The participant ID of this process's embedded sites, which commit as one.
-const LOCAL: ParticipantId = ParticipantId(0);
+const LOCAL_PARTICIPANT: ParticipantId = ParticipantId(0);
 
 /// An error in starting a server.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ enum Backend {
     /// A standalone server.
     Standalone(Arc<Node>),
     /// A node of a cluster.
-    Member(cluster::Member),
+    Clustered(cluster::RunningNode),
 }
 
 impl Backend {
@@ -66,7 +66,7 @@ impl Backend {
                 let node = Arc::downgrade(node);
                 Box::new(move || node.upgrade().map_or(0, |node| node.open_transactions()))
             }
-            Backend::Member(member) => member.transaction_counter(),
+            Backend::Clustered(member) => member.transaction_counter(),
         }
     }
 }
@@ -89,12 +89,12 @@ impl RunningServer {
 
     /// Returns true if this node has opened its listeners but is still waiting to join a cluster.
     pub fn is_waiting(&self) -> bool {
-        matches!(&self.backend, Backend::Member(member) if member.is_waiting())
+        matches!(&self.backend, Backend::Clustered(member) if member.is_waiting())
     }
 
     /// Waits until the server is no longer [waiting](Self::is_waiting) to join a cluster. Fails if it cannot start.
     pub async fn until_started(&mut self) -> Result<(), StartError> {
-        if let Backend::Member(member) = &mut self.backend {
+        if let Backend::Clustered(member) = &mut self.backend {
             member.until_started().await?;
         }
         Ok(())
@@ -107,7 +107,7 @@ impl RunningServer {
 
     /// Stops accepting connections, lets running statements finish, and closes the storage.
     pub async fn shutdown(self) {
-        if let Backend::Member(member) = &self.backend {
+        if let Backend::Clustered(member) = &self.backend {
             member.resign().await;
         }
         self.front.shutdown().await;
@@ -119,7 +119,7 @@ impl RunningServer {
                     tracing::warn!(%error, "could not close the node cleanly; no acknowledged commit is lost");
                 }
             }
-            Backend::Member(member) => member.shutdown().await,
+            Backend::Clustered(member) => member.shutdown().await,
         }
         if let Err(error) = self.store.close() {
             tracing::warn!(%error, "could not close the storage; no acknowledged commit is lost");
@@ -132,7 +132,7 @@ impl RunningServer {
 struct StandaloneEnvironment(Arc<EmbeddedEngine>, Arc<Replicator>, u64);
 
 impl Environment for StandaloneEnvironment {
-    fn open(&self, site: &SiteDefinition, _run: u32) -> atoll_model::Result<Arc<dyn Site>> {
+    fn open(&self, site: &SiteDefinition, _incarnation: u32) -> atoll_model::Result<Arc<dyn Site>> {
         atoll_adapters::site::open(&self.0, site)
     }
 
@@ -151,18 +151,18 @@ impl Environment for StandaloneEnvironment {
 
 /// Returns the `sites` section of `/status`.
 pub fn sites(catalog: &Catalog) -> Vec<serde_json::Value> {
-    let shown = |site: &Arc<SiteDefinition>| {
-        let has_copies = |table: &&Arc<Table>| table.fragments.iter().any(|f| f.replicas.contains(&site.id));
+    let to_json = |site: &Arc<SiteDefinition>| {
+        let has_replicas = |table: &&Arc<Table>| table.fragments.iter().any(|f| f.replicas.contains(&site.id));
         let fragments = catalog.tables.values().flat_map(|table| &table.fragments);
         serde_json::json!({
             "name": site.name,
             "engine": site.engine.name(),
             "node": site.node(),
-            "tables": catalog.tables.values().filter(has_copies).count(),
+            "tables": catalog.tables.values().filter(has_replicas).count(),
             "fragments": fragments.filter(|f| f.replicas.contains(&site.id)).count(),
         })
     };
-    catalog.sites.values().chain(catalog.services.values()).map(shown).collect()
+    catalog.sites.values().chain(catalog.services.values()).map(to_json).collect()
 }
 
 /// The `Process` implementation of a standalone server.
@@ -213,16 +213,17 @@ pub async fn start(config: &ServeConfig) -> Result<RunningServer, StartError> {
     let (backend, front) = match config.node_id {
         Some(id) => {
             let (member, front) = cluster::start(config, NodeId(id), store.clone()).await?;
-            (Backend::Member(member), front)
+            (Backend::Clustered(member), front)
         }
         None => {
-            let embedded = EmbeddedEngine::new(store.clone(), LOCAL, columns.0)?;
+            let embedded = EmbeddedEngine::new(store.clone(), LOCAL_PARTICIPANT, columns.0)?;
             let directory = crate::directory::identity(&config.data);
-            let sites = StandaloneEnvironment(embedded.clone(), Replicator::new(embedded, None), directory);
-            let node = Node::open(Box::new(sites)).await?;
-            let database = atoll_front::always(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
-            let (first, front) = (initial_password(config)?, front(config)?);
-            let password_pending = password::set_in_background(database.clone(), first);
+            let environment = StandaloneEnvironment(embedded.clone(), Replicator::new(embedded, None), directory);
+            let node = Node::open(Box::new(environment)).await?;
+            let database =
+                atoll_front::always_available(Arc::new(sql_engine(node.clone(), workspace(config)?, config)));
+            let (first_password, front) = (initial_password(config)?, front(config)?);
+            let password_pending = password::set_in_background(database.clone(), first_password);
             let process = Arc::new(StandaloneProcess { node: node.clone(), clock: Clock::new(store.clone()) });
             let front = atoll_front::serve(FrontConfig { password_pending, ..front }, database, process).await?;
             (Backend::Standalone(node), front)

@@ -29,15 +29,15 @@ impl LocalClock {
 
     /// Returns the local time at simulation time `now`.
     pub(crate) fn read(&self, now: SimTime) -> Time {
-        let passed = u128::from(now.0.saturating_sub(self.started.0)) * u128::from(self.rate) / MILLION / 1000;
-        Time(self.base.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX)))
+        let elapsed = u128::from(now.0.saturating_sub(self.started.0)) * u128::from(self.rate) / MILLION / 1000;
+        Time(self.base.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX)))
     }
 
     /// Returns the earliest simulation time at which the clock shows `time`.
     pub(crate) fn sim_time_of(&self, time: Time) -> SimTime {
         let ahead = u128::from(time.0.saturating_sub(self.base)) * 1000 * MILLION;
-        let passed = ahead.div_ceil(u128::from(self.rate));
-        SimTime(self.started.0.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX)))
+        let elapsed = ahead.div_ceil(u128::from(self.rate));
+        SimTime(self.started.0.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX)))
     }
 }
 
@@ -51,9 +51,9 @@ mod tests {
         for _ in 0..1000 {
             let clock = LocalClock::start(SimTime(rng.between(0, 1_000_000)), 300_000, &mut rng);
             let due = Time(clock.base + rng.between(1, 100_000));
-            let at = clock.sim_time_of(due);
-            assert_eq!(clock.read(at), due, "{clock:?}");
-            assert!(clock.read(SimTime(at.0 - 1)) < due, "{clock:?}");
+            let sim_time = clock.sim_time_of(due);
+            assert_eq!(clock.read(sim_time), due, "{clock:?}");
+            assert!(clock.read(SimTime(sim_time.0 - 1)) < due, "{clock:?}");
         }
     }
 }

@@ -15,7 +15,7 @@ pub struct Disk {
     durable: BTreeMap<String, Vec<u8>>,
     /// The writes that are not durable yet, oldest first.
     unsynced: Vec<Write>,
-    writes: u64,
+    write_count: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -36,13 +36,13 @@ impl Disk {
     }
 
     pub(crate) fn write(&mut self, name: String, bytes: Vec<u8>) {
-        self.writes += 1;
-        self.unsynced.push(Write { number: self.writes, name, bytes, sync_failed: false });
+        self.write_count += 1;
+        self.unsynced.push(Write { number: self.write_count, name, bytes, sync_failed: false });
     }
 
     /// Returns the number of the last write, which a sync that starts now would cover.
     pub(crate) fn last_write(&self) -> u64 {
-        self.writes
+        self.write_count
     }
 
     /// Returns true if a crash could lose a write.
@@ -51,9 +51,9 @@ impl Disk {
     }
 
     /// Completes a sync of all writes up to and including write number `last_write`.
-    pub(crate) fn synced(&mut self, through: u64) {
+    pub(crate) fn complete_sync(&mut self, last_write: u64) {
         for write in std::mem::take(&mut self.unsynced) {
-            if write.number > through || write.sync_failed {
+            if write.number > last_write || write.sync_failed {
                 self.unsynced.push(write);
             } else {
                 // This write supersedes older ones with the same name.
@@ -64,8 +64,8 @@ impl Disk {
     }
 
     /// Fails a sync of all writes up to and including write number `last_write`.
-    pub(crate) fn sync_failed(&mut self, through: u64) {
-        self.unsynced.iter_mut().filter(|write| write.number <= through).for_each(|write| write.sync_failed = true);
+    pub(crate) fn fail_sync(&mut self, last_write: u64) {
+        self.unsynced.iter_mut().filter(|write| write.number <= last_write).for_each(|write| write.sync_failed = true);
     }
 
     /// Simulates a power failure.
@@ -103,7 +103,7 @@ mod tests {
         write(&mut disk, "a", 1);
         assert_eq!(disk.read("a"), Some(&[1][..]), "an unsynced write should be readable");
         assert_eq!(after_crashes(&disk, "a"), [None, Some(1)].into());
-        disk.synced(disk.last_write());
+        disk.complete_sync(disk.last_write());
         assert_eq!(after_crashes(&disk, "a"), [Some(1)].into());
         write(&mut disk, "a", 2);
         write(&mut disk, "a", 3);
@@ -114,9 +114,9 @@ mod tests {
     fn sync_covers_only_writes_made_before_it_started() {
         let mut disk = Disk::default();
         write(&mut disk, "a", 1);
-        let through = disk.last_write();
+        let last_write = disk.last_write();
         write(&mut disk, "a", 2);
-        disk.synced(through);
+        disk.complete_sync(last_write);
         assert_eq!(after_crashes(&disk, "a"), [Some(1), Some(2)].into());
     }
 
@@ -124,11 +124,11 @@ mod tests {
     fn write_covered_by_failed_sync_must_be_rewritten() {
         let mut disk = Disk::default();
         write(&mut disk, "a", 1);
-        disk.sync_failed(disk.last_write());
-        disk.synced(disk.last_write());
+        disk.fail_sync(disk.last_write());
+        disk.complete_sync(disk.last_write());
         assert_eq!(after_crashes(&disk, "a"), [None, Some(1)].into());
         write(&mut disk, "a", 2);
-        disk.synced(disk.last_write());
+        disk.complete_sync(disk.last_write());
         assert_eq!(after_crashes(&disk, "a"), [Some(2)].into(), "the write from the failed sync should not reappear");
     }
 }

@@ -7,8 +7,8 @@
 //!
 //! * A [`Process`] runs on a node. It starts from its disk, receives events and returns effects. [`timestamp`] contains
 //!   an implementation.
-//! * [`World`] runs the processes one event at a time. [`Faults`] configures the kinds and frequency of faults, and
-//!   [`World::heal`] stops them.
+//! * [`Simulation`] runs the processes one event at a time. [`Faults`] configures the kinds and frequency of faults, and
+//!   [`Simulation::heal`] stops them.
 //! * [`history`] checks the histories that clients observed.
 //! * [`explore`] runs a test over many seeds: first the known regressions, then new seeds until the time budget is
 //!   used. A failing seed is printed with a command that replays and traces it. The tests of `atoll-protocol` use it
@@ -27,8 +27,8 @@ mod process;
 mod rng;
 mod seeds;
 mod sim_time;
+mod simulation;
 pub mod timestamp;
-mod world;
 
 pub use disk::Disk;
 pub use faults::{FaultSchedule, Faults};
@@ -37,4 +37,4 @@ pub use process::{Boot, Effect, EffectOf, Event, EventOf, Process};
 pub use rng::Rng;
 pub use seeds::{Campaign, ExplorationResult, Run, Trace, explore};
 pub use sim_time::SimTime;
-pub use world::{Counts, Observation, World};
+pub use simulation::{Observation, Simulation, SimulationStats};

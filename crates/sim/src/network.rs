@@ -13,15 +13,15 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub struct NetworkConditions {
     /// The minimum message delay.
-    pub fastest: Duration,
+    pub min_delay: Duration,
     /// The maximum delay of a normal message.
-    pub slowest: Duration,
+    pub max_delay: Duration,
     /// The probability that a message is lost.
-    pub loss: usize,
+    pub loss_rate: usize,
     /// The probability that a message is delivered twice.
-    pub duplicates: usize,
+    pub duplicate_rate: usize,
     /// The probability that a message gets a long extra delay.
-    pub stragglers: usize,
+    pub straggler_rate: usize,
     /// The maximum extra delay.
     pub max_straggler_delay: Duration,
 }
@@ -30,11 +30,11 @@ impl NetworkConditions {
     /// Returns the conditions of a healthy local network.
     pub fn healthy() -> NetworkConditions {
         NetworkConditions {
-            fastest: Duration::from_micros(450),
-            slowest: Duration::from_micros(550),
-            loss: 0,
-            duplicates: 0,
-            stragglers: 0,
+            min_delay: Duration::from_micros(450),
+            max_delay: Duration::from_micros(550),
+            loss_rate: 0,
+            duplicate_rate: 0,
+            straggler_rate: 0,
             max_straggler_delay: Duration::ZERO,
         }
     }
@@ -58,19 +58,19 @@ impl Network {
         if from == to {
             return vec![Duration::ZERO];
         }
-        if self.is_cut(from, to) || rng.chance(self.conditions.loss) {
+        if self.is_cut(from, to) || rng.chance(self.conditions.loss_rate) {
             return vec![];
         }
-        let copies = if rng.chance(self.conditions.duplicates) { 2 } else { 1 };
-        (0..copies).map(|_| self.delay(rng)).collect()
+        let deliveries = if rng.chance(self.conditions.duplicate_rate) { 2 } else { 1 };
+        (0..deliveries).map(|_| self.delay(rng)).collect()
     }
 
     fn delay(&self, rng: &mut Rng) -> Duration {
-        let usual = between(self.conditions.fastest, self.conditions.slowest, rng);
-        if rng.chance(self.conditions.stragglers) {
-            usual + between(Duration::ZERO, self.conditions.max_straggler_delay, rng)
+        let base_delay = random_duration_between(self.conditions.min_delay, self.conditions.max_delay, rng);
+        if rng.chance(self.conditions.straggler_rate) {
+            base_delay + random_duration_between(Duration::ZERO, self.conditions.max_straggler_delay, rng)
         } else {
-            usual
+            base_delay
         }
     }
 
@@ -81,7 +81,7 @@ impl Network {
     }
 
     /// Restores a link if all its cuts have ended.
-    pub(crate) fn mend(&mut self, from: NodeId, to: NodeId, now: SimTime) {
+    pub(crate) fn restore_link(&mut self, from: NodeId, to: NodeId, now: SimTime) {
         if self.cuts.get(&(from, to)).is_some_and(|until| *until <= now) {
             self.cuts.remove(&(from, to));
         }
@@ -94,12 +94,12 @@ impl Network {
     /// Restores all links and stops injecting message faults.
     pub(crate) fn heal(&mut self) {
         self.cuts.clear();
-        self.conditions = NetworkConditions { loss: 0, duplicates: 0, stragglers: 0, ..self.conditions };
+        self.conditions = NetworkConditions { loss_rate: 0, duplicate_rate: 0, straggler_rate: 0, ..self.conditions };
     }
 }
 
 /// Returns a random duration between `min` and `max`, inclusive.
-pub(crate) fn between(min: Duration, max: Duration, rng: &mut Rng) -> Duration {
+pub(crate) fn random_duration_between(min: Duration, max: Duration, rng: &mut Rng) -> Duration {
     Duration::from_micros(rng.between(micros(min), micros(max)))
 }
 
@@ -115,9 +115,9 @@ mod tests {
             let mut network = Network::new(NetworkConditions::healthy());
             ends.into_iter().for_each(|end| network.cut(LINK.0, LINK.1, SimTime(end)));
             assert!(network.is_cut(LINK.0, LINK.1) && !network.is_cut(LINK.1, LINK.0));
-            network.mend(LINK.0, LINK.1, SimTime(100));
+            network.restore_link(LINK.0, LINK.1, SimTime(100));
             assert!(network.is_cut(LINK.0, LINK.1));
-            network.mend(LINK.0, LINK.1, SimTime(300));
+            network.restore_link(LINK.0, LINK.1, SimTime(300));
             assert!(!network.is_cut(LINK.0, LINK.1));
         }
     }

@@ -42,7 +42,7 @@ pub struct Boot<'a, S> {
     /// The node's local time.
     pub now: Time,
     /// The node's incarnation, which is never reused.
-    pub run: Incarnation,
+    pub incarnation: Incarnation,
     /// The settings.
     pub settings: &'a S,
     /// The node's disk.

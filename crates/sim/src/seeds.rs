@@ -85,38 +85,38 @@ impl Campaign<'_> {
 /// Fails if a run fails or panics. The message includes the command that replays the run.
 pub fn explore<C: Default + AddAssign + Debug>(
     campaign: Campaign<'_>,
-    enough: impl Fn(&C) -> bool,
+    is_enough: impl Fn(&C) -> bool,
     run: impl Fn(Run) -> Result<C, String>,
 ) -> Result<ExplorationResult<C>, String> {
-    let mut explored = ExplorationResult::<C>::default();
+    let mut exploration = ExplorationResult::<C>::default();
     let mut attempt = |seed: u64, trace: Trace| -> Result<bool, String> {
         let outcome = catch_unwind(AssertUnwindSafe(|| run(Run { seed, trace })));
         match outcome.unwrap_or_else(|_| Err("the run panicked (see above)".into())) {
-            Ok(counts) => explored.total += counts,
+            Ok(counts) => exploration.total += counts,
             Err(error) => return Err(format!("seed {seed}: {error}\nto replay: {}", campaign.replay_command(seed))),
         }
-        explored.runs += 1;
-        Ok(enough(&explored.total))
+        exploration.runs += 1;
+        Ok(is_enough(&exploration.total))
     };
-    if let Some(seed) = number("ATOLL_SIM_SEED")? {
+    if let Some(seed) = env_number("ATOLL_SIM_SEED")? {
         attempt(seed, Trace::Printed)?;
-        return Ok(ExplorationResult { is_replay: true, ..explored });
+        return Ok(ExplorationResult { is_replay: true, ..exploration });
     }
     for seed in campaign.regressions()? {
         attempt(seed, Trace::Off)?;
     }
-    let configured = number("ATOLL_SIM_SECONDS")?;
-    let limit = Duration::from_secs(configured.unwrap_or(campaign.seconds));
-    let first = if configured.is_some() { Rng::fresh_seed() } else { 1 };
-    let (began, mut seed) = (Instant::now(), first);
-    while !attempt(seed, Trace::Off)? || began.elapsed() < limit {
+    let configured_seconds = env_number("ATOLL_SIM_SECONDS")?;
+    let limit = Duration::from_secs(configured_seconds.unwrap_or(campaign.seconds));
+    let first = if configured_seconds.is_some() { Rng::fresh_seed() } else { 1 };
+    let (started, mut seed) = (Instant::now(), first);
+    while !attempt(seed, Trace::Off)? || started.elapsed() < limit {
         seed += 1;
     }
-    println!("{}: {} runs from seed {first}: {:?}", campaign.test, explored.runs, explored.total);
-    Ok(explored)
+    println!("{}: {} runs from seed {first}: {:?}", campaign.test, exploration.runs, exploration.total);
+    Ok(exploration)
 }
 
-fn number(name: &str) -> Result<Option<u64>, String> {
+fn env_number(name: &str) -> Result<Option<u64>, String> {
     let Ok(value) = std::env::var(name) else { return Ok(None) };
     value.parse().map(Some).map_err(|e| format!("{name}={value}: {e}"))
 }
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn failure_message_includes_replay_command() {
         let fails = |run: Run| if run.seed == 9 { Err("too much".to_string()) } else { Ok(1_u64) };
-        let result = explore(CAMPAIGN, |_| true, fails).map(|explored| explored.total);
+        let result = explore(CAMPAIGN, |_| true, fails).map(|exploration| exploration.total);
         let command = "ATOLL_SIM_SEED=9 cargo test -p atoll-sim --test world it_holds -- --exact --nocapture";
         assert_eq!(result, Err(format!("seed 9: too much\nto replay: {command}")));
     }

@@ -11,7 +11,7 @@ use atoll_protocol::timestamp::{Client, Reply, Request, Server, ServerCount, Ser
 use std::fmt;
 
 /// The name of the disk record that stores a server's limit, the upper bound of its reserved timestamps.
-pub const LIMIT: &str = "limit";
+pub const LIMIT_RECORD: &str = "limit";
 
 /// The configuration of a node.
 #[derive(Clone, Copy, Debug)]
@@ -64,14 +64,15 @@ impl Process for Node {
 
     fn start(boot: Boot<'_, Settings>) -> (Node, Vec<EffectOf<Node>>) {
         let Settings { servers, server, client, server_options } = *boot.settings;
-        let mut node = Node { servers, client: Client::new(boot.run, servers, client), server: None };
+        let mut node = Node { servers, client: Client::new(boot.incarnation, servers, client), server: None };
         let mut out = vec![];
         if let Some(id) = server {
             // The simulated disk returns either a complete record or nothing.
-            let limit = boot.disk.read(LIMIT).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
+            let limit =
+                boot.disk.read(LIMIT_RECORD).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
             let (server, effects) = Server::open(boot.now, servers, id, limit, server_options);
             node.server = Some(server);
-            serve(effects, &mut out);
+            translate_server_effects(effects, &mut out);
         }
         (node, out)
     }
@@ -113,7 +114,7 @@ impl Process for Node {
 impl Node {
     fn step_server(&mut self, now: Time, input: server::Input, out: &mut Vec<EffectOf<Node>>) {
         if let Some(server) = &mut self.server {
-            serve(server.step(now, input), out);
+            translate_server_effects(server.step(now, input), out);
         }
     }
 
@@ -125,12 +126,12 @@ impl Node {
     }
 }
 
-fn serve(effects: Vec<server::Effect>, out: &mut Vec<EffectOf<Node>>) {
+fn translate_server_effects(effects: Vec<server::Effect>, out: &mut Vec<EffectOf<Node>>) {
     for effect in effects {
         match effect {
             server::Effect::Reply(reply) => out.push(Effect::Send(reply.session.client.node, Message::Reply(reply))),
             server::Effect::Persist(limit) => {
-                out.push(Effect::Write(LIMIT.into(), limit.to_be_bytes().into()));
+                out.push(Effect::Write(LIMIT_RECORD.into(), limit.to_be_bytes().into()));
                 out.push(Effect::Sync(limit));
             }
             // The client gets no reply and eventually times out.

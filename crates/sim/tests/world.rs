@@ -4,7 +4,7 @@ use atoll_model::NodeId;
 use atoll_protocol::Time;
 use atoll_sim::{
     Boot, Effect, EffectOf, Event, EventOf, FaultSchedule, Faults, NetworkConditions, Observation, Process, SimTime,
-    Trace, World,
+    Simulation, Trace,
 };
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ impl Process for EchoProcess {
     type Report = String;
 
     fn start(boot: Boot<'_, ()>) -> (Self, Vec<EffectOf<Self>>) {
-        let heard = boot.disk.read("received").map(|bytes| bytes[0]);
-        (EchoProcess { due: None }, vec![Effect::Report(format!("heard {heard:?} before"))])
+        let recovered = boot.disk.read("received").map(|bytes| bytes[0]);
+        (EchoProcess { due: None }, vec![Effect::Report(format!("heard {recovered:?} before"))])
     }
 
     fn step(&mut self, now: Time, event: EventOf<Self>) -> Vec<EffectOf<Self>> {
@@ -53,19 +53,19 @@ impl Process for EchoProcess {
     }
 }
 
-fn world(seed: u64, faults: Faults) -> World<EchoProcess> {
-    let mut world = World::new(seed, faults, vec![(); 3], Trace::Off);
-    while world.next_observation().is_some() {}
-    world
+fn start_simulation(seed: u64, faults: Faults) -> Simulation<EchoProcess> {
+    let mut simulation = Simulation::new(seed, faults, vec![(); 3], Trace::Off);
+    while simulation.next_observation().is_some() {}
+    simulation
 }
 
 /// Runs the simulation for `duration` and returns the reports with their timestamps.
-fn run_for(world: &mut World<EchoProcess>, time: Duration) -> Vec<(SimTime, NodeId, String)> {
-    let (end, mut reports) = (world.now() + time, vec![]);
-    while world.step(end) {
-        while let Some(observation) = world.next_observation() {
+fn run_for(simulation: &mut Simulation<EchoProcess>, duration: Duration) -> Vec<(SimTime, NodeId, String)> {
+    let (end, mut reports) = (simulation.now() + duration, vec![]);
+    while simulation.step(end) {
+        while let Some(observation) = simulation.next_observation() {
             if let Observation::Report(node, text) = observation {
-                reports.push((world.now(), node, text));
+                reports.push((simulation.now(), node, text));
             }
         }
     }
@@ -85,58 +85,54 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn delivers_messages_once_and_completes_syncs_without_faults() {
-    let mut world = world(1, Faults::none());
-    world.command(NodeId(0), 7);
-    let reports = run_for(&mut world, SECOND);
+    let mut simulation = start_simulation(1, Faults::none());
+    simulation.send_command(NodeId(0), 7);
+    let reports = run_for(&mut simulation, SECOND);
     assert_eq!(texts(&reports), ["7 from 0", "7 is durable"]);
     let network = NetworkConditions::healthy();
-    let took = reports[0].0 - SimTime(0);
-    assert!(took >= network.fastest && took <= network.slowest, "{took:?}");
+    let latency = reports[0].0 - SimTime(0);
+    assert!(latency >= network.min_delay && latency <= network.max_delay, "{latency:?}");
 }
 
 #[test]
 fn messages_are_lost_duplicated_and_reordered() {
     let network = NetworkConditions {
-        loss: 200,
-        duplicates: 200,
-        stragglers: 200,
+        loss_rate: 200,
+        duplicate_rate: 200,
+        straggler_rate: 200,
         max_straggler_delay: SECOND,
         ..NetworkConditions::healthy()
     };
-    let mut world = world(2, Faults { network, ..Faults::none() });
-    (0..1000).for_each(|number| world.command(NodeId(0), number * 10 + 1));
-    let reports = run_for(&mut world, 3 * SECOND);
+    let mut simulation = start_simulation(2, Faults { network, ..Faults::none() });
+    (0..1000).for_each(|number| simulation.send_command(NodeId(0), number * 10 + 1));
+    let reports = run_for(&mut simulation, 3 * SECOND);
     let received = numbers(&reports);
-    let mut different = received.clone();
-    different.sort_unstable();
-    different.dedup();
-    assert!((700..900).contains(&different.len()), "{} of 1000 arrived", different.len());
-    assert!(
-        (100..250).contains(&(received.len() - different.len())),
-        "{} duplicates",
-        received.len() - different.len()
-    );
+    let mut distinct = received.clone();
+    distinct.sort_unstable();
+    distinct.dedup();
+    assert!((700..900).contains(&distinct.len()), "{} of 1000 arrived", distinct.len());
+    assert!((100..250).contains(&(received.len() - distinct.len())), "{} duplicates", received.len() - distinct.len());
     assert!(!received.is_sorted(), "no message was reordered");
 }
 
 #[test]
 fn restart_loses_memory_but_retains_disk() {
-    let mut world = world(3, Faults::none());
-    world.command(NodeId(0), 7);
-    run_for(&mut world, SECOND);
-    world.command(NodeId(1), 50);
-    run_for(&mut world, Duration::from_millis(1));
-    world.crash(NodeId(1));
-    assert!(!world.is_up(NodeId(1)));
+    let mut simulation = start_simulation(3, Faults::none());
+    simulation.send_command(NodeId(0), 7);
+    run_for(&mut simulation, SECOND);
+    simulation.send_command(NodeId(1), 50);
+    run_for(&mut simulation, Duration::from_millis(1));
+    simulation.crash(NodeId(1));
+    assert!(!simulation.is_up(NodeId(1)));
     for number in 1..10 {
-        world.command(NodeId(0), number);
+        simulation.send_command(NodeId(0), number);
     }
-    let reports = run_for(&mut world, SECOND);
+    let reports = run_for(&mut simulation, SECOND);
     assert!(reports.iter().all(|(_, node, text)| *node == NodeId(0) && text.ends_with("refused by 1")), "{reports:?}");
     assert!((1..9).contains(&reports.len()), "only some refused connections should be reported: {reports:?}");
-    world.start(NodeId(1));
-    world.command(NodeId(0), 9);
-    let reports = run_for(&mut world, SECOND);
+    simulation.start(NodeId(1));
+    simulation.send_command(NodeId(0), 9);
+    let reports = run_for(&mut simulation, SECOND);
     assert_eq!(
         texts(&reports),
         ["heard Some(7) before", "9 from 0", "9 is durable"],
@@ -146,34 +142,35 @@ fn restart_loses_memory_but_retains_disk() {
 
 #[test]
 fn crash_preserves_synced_writes_and_others_at_random() {
-    let (mut kept, mut lost) = (0, 0);
+    let (mut survived, mut lost) = (0, 0);
     for seed in 0..50 {
         let sync = Duration::from_millis(20);
-        let mut world = world(seed, Faults { sync_fastest: sync, sync_slowest: sync, ..Faults::none() });
-        world.command(NodeId(0), 7);
-        run_for(&mut world, SECOND);
-        world.command(NodeId(0), 9);
-        assert_eq!(texts(&run_for(&mut world, Duration::from_millis(5))), ["9 from 0"]);
-        world.crash(NodeId(1));
-        world.start(NodeId(1));
+        let mut simulation =
+            start_simulation(seed, Faults { min_sync_duration: sync, max_sync_duration: sync, ..Faults::none() });
+        simulation.send_command(NodeId(0), 7);
+        run_for(&mut simulation, SECOND);
+        simulation.send_command(NodeId(0), 9);
+        assert_eq!(texts(&run_for(&mut simulation, Duration::from_millis(5))), ["9 from 0"]);
+        simulation.crash(NodeId(1));
+        simulation.start(NodeId(1));
         let mut reports = vec![];
-        while let Some(observation) = world.next_observation() {
+        while let Some(observation) = simulation.next_observation() {
             reports.extend(matches!(observation, Observation::Report(..)).then_some(observation));
         }
         match &reports[..] {
-            [Observation::Report(_, text)] if text == "heard Some(9) before" => kept += 1,
+            [Observation::Report(_, text)] if text == "heard Some(9) before" => survived += 1,
             [Observation::Report(_, text)] if text == "heard Some(7) before" => lost += 1,
             other => panic!("seed {seed}: {other:?}"),
         }
     }
-    assert!(kept > 10 && lost > 10, "{kept} kept, {lost} lost");
+    assert!(survived > 10 && lost > 10, "{survived} kept, {lost} lost");
 }
 
 #[test]
 fn alarms_follow_drifting_local_clocks() {
-    let mut world = world(4, Faults { drift: 300_000, ..Faults::none() });
-    (0..3).for_each(|node| world.command(NodeId(node), 1000));
-    let reports = run_for(&mut world, 2 * SECOND);
+    let mut simulation = start_simulation(4, Faults { max_drift_ppm: 300_000, ..Faults::none() });
+    (0..3).for_each(|node| simulation.send_command(NodeId(node), 1000));
+    let reports = run_for(&mut simulation, 2 * SECOND);
     assert_eq!(texts(&reports), ["alarm"; 3]);
     let (first, last) = (reports[0].0, reports[2].0);
     assert!(
@@ -185,34 +182,34 @@ fn alarms_follow_drifting_local_clocks() {
 #[test]
 fn pause_delays_events_without_losing_them() {
     let schedule = FaultSchedule {
-        every: Duration::from_millis(300),
+        mean_interval: Duration::from_millis(300),
         min_duration: Duration::from_millis(100),
         max_duration: Duration::from_millis(200),
     };
-    let mut world = world(5, Faults { pauses: Some(schedule), ..Faults::none() });
+    let mut simulation = start_simulation(5, Faults { pauses: Some(schedule), ..Faults::none() });
     let mut reports = vec![];
     for number in 0..200 {
-        world.command(NodeId(0), number * 10 + 1);
-        reports.extend(run_for(&mut world, Duration::from_millis(10)));
+        simulation.send_command(NodeId(0), number * 10 + 1);
+        reports.extend(run_for(&mut simulation, Duration::from_millis(10)));
     }
-    world.heal();
-    reports.extend(run_for(&mut world, SECOND));
+    simulation.heal();
+    reports.extend(run_for(&mut simulation, SECOND));
     let mut received = numbers(&reports);
     received.sort_unstable();
     assert_eq!(received, (0..200).map(|number| number * 10 + 1).collect::<Vec<_>>());
-    assert!(world.counts().pauses > 3, "{:?}", world.counts());
-    let moments: Vec<SimTime> = reports.iter().map(|(at, _, _)| *at).collect();
-    let longest = moments.windows(2).map(|pair| pair[1] - pair[0]).max();
+    assert!(simulation.stats().pauses > 3, "{:?}", simulation.stats());
+    let report_times: Vec<SimTime> = reports.iter().map(|(report_time, _, _)| *report_time).collect();
+    let longest = report_times.windows(2).map(|pair| pair[1] - pair[0]).max();
     assert!(longest >= Some(Duration::from_millis(80)), "{longest:?}");
 }
 
 #[test]
 fn postponed_alarm_does_not_fire_early() {
-    let mut world = world(7, Faults::none());
-    world.command(NodeId(0), 100);
-    run_for(&mut world, Duration::from_millis(50));
-    world.command(NodeId(0), 300);
-    let reports = run_for(&mut world, SECOND);
+    let mut simulation = start_simulation(7, Faults::none());
+    simulation.send_command(NodeId(0), 100);
+    run_for(&mut simulation, Duration::from_millis(50));
+    simulation.send_command(NodeId(0), 300);
+    let reports = run_for(&mut simulation, SECOND);
     assert_eq!(texts(&reports), ["alarm"]);
     assert!(reports[0].0 >= SimTime(345_000), "{reports:?}");
 }
@@ -221,36 +218,36 @@ fn postponed_alarm_does_not_fire_early() {
 #[test]
 fn links_are_cut_and_restored() {
     let schedule = FaultSchedule {
-        every: Duration::from_millis(100),
+        mean_interval: Duration::from_millis(100),
         min_duration: Duration::from_millis(50),
         max_duration: Duration::from_millis(150),
     };
-    let mut world = world(6, Faults { cuts: Some(schedule), ..Faults::none() });
+    let mut simulation = start_simulation(6, Faults { cuts: Some(schedule), ..Faults::none() });
     let mut reports = vec![];
     for number in 0..500 {
-        world.command(NodeId(0), number * 10 + 1);
-        world.command(NodeId(2), number * 10 + 2);
-        reports.extend(run_for(&mut world, Duration::from_millis(10)));
+        simulation.send_command(NodeId(0), number * 10 + 1);
+        simulation.send_command(NodeId(2), number * 10 + 2);
+        reports.extend(run_for(&mut simulation, Duration::from_millis(10)));
     }
     let from = |node: u16| reports.iter().filter(|(_, _, text)| text.ends_with(&format!(" from {node}"))).count();
     assert!(from(0) > 100 && from(0) < 500 && from(2) > 100 && from(2) < 500, "{} and {}", from(0), from(2));
     assert_ne!(from(0), from(2), "one link can be cut while the other is not");
-    world.heal();
-    run_for(&mut world, SECOND);
-    world.command(NodeId(0), 3);
-    world.command(NodeId(2), 3);
-    assert_eq!(run_for(&mut world, SECOND).len(), 4, "both arrive and are synced");
+    simulation.heal();
+    run_for(&mut simulation, SECOND);
+    simulation.send_command(NodeId(0), 3);
+    simulation.send_command(NodeId(2), 3);
+    assert_eq!(run_for(&mut simulation, SECOND).len(), 4, "both arrive and are synced");
 }
 
 /// Runs the simulation for `duration` and returns the length of each outage.
-fn outages(world: &mut World<EchoProcess>, time: Duration) -> Vec<Duration> {
-    let (end, mut down, mut outages) = (world.now() + time, [None; 3], vec![]);
-    while world.step(end) {
-        while let Some(observation) = world.next_observation() {
+fn outages(simulation: &mut Simulation<EchoProcess>, duration: Duration) -> Vec<Duration> {
+    let (end, mut down, mut outages) = (simulation.now() + duration, [None; 3], vec![]);
+    while simulation.step(end) {
+        while let Some(observation) = simulation.next_observation() {
             match observation {
-                Observation::Crashed(node) => down[usize::from(node.0)] = Some(world.now()),
+                Observation::Crashed(node) => down[usize::from(node.0)] = Some(simulation.now()),
                 Observation::Started(node) => {
-                    outages.extend(down[usize::from(node.0)].take().map(|since| world.now() - since));
+                    outages.extend(down[usize::from(node.0)].take().map(|since| simulation.now() - since));
                 }
                 Observation::Report(..) => {}
             }
@@ -260,79 +257,81 @@ fn outages(world: &mut World<EchoProcess>, time: Duration) -> Vec<Duration> {
 }
 
 fn frequent_fault(length: Duration) -> Option<FaultSchedule> {
-    Some(FaultSchedule { every: Duration::from_millis(10), min_duration: length, max_duration: length })
+    Some(FaultSchedule { mean_interval: Duration::from_millis(10), min_duration: length, max_duration: length })
 }
 
 #[test]
 fn further_crashes_do_not_change_outage_duration() {
     let length = Duration::from_millis(500);
-    let mut world = world(8, Faults { crashes: frequent_fault(length), ..Faults::none() });
-    let outages = outages(&mut world, 20 * SECOND);
+    let mut simulation = start_simulation(8, Faults { crashes: frequent_fault(length), ..Faults::none() });
+    let outages = outages(&mut simulation, 20 * SECOND);
     assert!(outages.len() > 50, "{} outages", outages.len());
     assert_eq!(outages.into_iter().find(|outage| *outage != length), None);
 }
 
 #[test]
 fn stale_restart_does_not_end_a_later_crash() {
-    let mut world = world(9, Faults { crashes: frequent_fault(SECOND), ..Faults::none() });
-    run_for(&mut world, Duration::from_millis(500));
-    let down =
-        world.ids().find(|node| !world.is_up(*node)).expect("a node should be down after about 50 crash attempts");
-    world.heal();
-    assert!(world.is_up(down));
-    world.crash(down);
-    run_for(&mut world, 5 * SECOND);
-    assert!(!world.is_up(down), "the node should not have been restarted");
+    let mut simulation = start_simulation(9, Faults { crashes: frequent_fault(SECOND), ..Faults::none() });
+    run_for(&mut simulation, Duration::from_millis(500));
+    let down = simulation
+        .node_ids()
+        .find(|node| !simulation.is_up(*node))
+        .expect("a node should be down after about 50 crash attempts");
+    simulation.heal();
+    assert!(simulation.is_up(down));
+    simulation.crash(down);
+    run_for(&mut simulation, 5 * SECOND);
+    assert!(!simulation.is_up(down), "the node should not have been restarted");
 }
 
 #[test]
 fn stopped_nodes_are_not_paused() {
-    let mut world = world(10, Faults { pauses: frequent_fault(SECOND), ..Faults::none() });
-    world.ids().for_each(|node| world.crash(node));
-    run_for(&mut world, SECOND);
-    assert_eq!(world.counts().pauses, 0);
-    world.heal();
-    world.command(NodeId(0), 7);
-    assert!(texts(&run_for(&mut world, SECOND)).contains(&"7 from 0"), "a new process should not inherit a pause");
+    let mut simulation = start_simulation(10, Faults { pauses: frequent_fault(SECOND), ..Faults::none() });
+    simulation.node_ids().for_each(|node| simulation.crash(node));
+    run_for(&mut simulation, SECOND);
+    assert_eq!(simulation.stats().pauses, 0);
+    simulation.heal();
+    simulation.send_command(NodeId(0), 7);
+    assert!(texts(&run_for(&mut simulation, SECOND)).contains(&"7 from 0"), "a new process should not inherit a pause");
 }
 
 #[test]
 fn a_node_is_never_cut_from_itself() {
     let faults = Faults { cuts: frequent_fault(SECOND), ..Faults::none() };
-    let mut world = World::<EchoProcess>::new(11, faults, vec![(); 2], Trace::Off);
-    run_for(&mut world, SECOND);
+    let mut simulation = Simulation::<EchoProcess>::new(11, faults, vec![(); 2], Trace::Off);
+    run_for(&mut simulation, SECOND);
     for number in 0..100 {
-        world.command(NodeId(1), number * 10 + 1);
+        simulation.send_command(NodeId(1), number * 10 + 1);
     }
-    let arrived = texts(&run_for(&mut world, SECOND)).iter().filter(|text| text.ends_with(" from 1")).count();
+    let arrived = texts(&run_for(&mut simulation, SECOND)).iter().filter(|text| text.ends_with(" from 1")).count();
     assert_eq!(arrived, 100);
-    assert!(world.counts().cuts > 100, "{:?}", world.counts());
-    let mut alone = World::<EchoProcess>::new(11, faults, vec![()], Trace::Off);
-    run_for(&mut alone, SECOND);
-    assert_eq!(alone.counts().cuts, 0, "there is nothing to cut");
+    assert!(simulation.stats().cuts > 100, "{:?}", simulation.stats());
+    let mut single_node = Simulation::<EchoProcess>::new(11, faults, vec![()], Trace::Off);
+    run_for(&mut single_node, SECOND);
+    assert_eq!(single_node.stats().cuts, 0, "there is nothing to cut");
 }
 
 /// A superseded alarm fires without effect and schedules no further alarm.
 #[test]
 fn superseded_alarms_are_not_rescheduled() {
-    let mut world = world(12, Faults { drift: 0, ..Faults::none() });
+    let mut simulation = start_simulation(12, Faults { max_drift_ppm: 0, ..Faults::none() });
     // Each alarm is due before the previous one.
-    [500, 400, 300, 200, 100].iter().for_each(|number| world.command(NodeId(0), *number));
-    assert_eq!(texts(&run_for(&mut world, Duration::from_millis(150))), ["alarm"]);
-    world.command(NodeId(0), 1000);
-    let end = world.now() + 2 * SECOND;
-    let events = std::iter::from_fn(|| world.step(end).then_some(())).count();
+    [500, 400, 300, 200, 100].iter().for_each(|number| simulation.send_command(NodeId(0), *number));
+    assert_eq!(texts(&run_for(&mut simulation, Duration::from_millis(150))), ["alarm"]);
+    simulation.send_command(NodeId(0), 1000);
+    let end = simulation.now() + 2 * SECOND;
+    let events = std::iter::from_fn(|| simulation.step(end).then_some(())).count();
     assert_eq!(events, 1 + 4 + 1, "expected the command, four superseded alarms and the real alarm");
 }
 
 #[test]
 fn new_incarnation_gets_no_refusals_for_old_messages() {
-    let mut world = world(13, Faults::none());
-    world.crash(NodeId(1));
-    (0..20).for_each(|number| world.command(NodeId(0), number * 10 + 1));
-    run_for(&mut world, Duration::from_micros(100));
-    world.crash(NodeId(0));
-    world.start(NodeId(0));
-    assert_eq!(texts(&run_for(&mut world, SECOND)), ["heard None before"]);
-    assert_eq!(world.counts().lost, 20);
+    let mut simulation = start_simulation(13, Faults::none());
+    simulation.crash(NodeId(1));
+    (0..20).for_each(|number| simulation.send_command(NodeId(0), number * 10 + 1));
+    run_for(&mut simulation, Duration::from_micros(100));
+    simulation.crash(NodeId(0));
+    simulation.start(NodeId(0));
+    assert_eq!(texts(&run_for(&mut simulation, SECOND)), ["heard None before"]);
+    assert_eq!(simulation.stats().lost, 20);
 }

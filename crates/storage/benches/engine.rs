@@ -58,14 +58,14 @@ fn table(id: u32, indexed: bool) -> Arc<Table> {
             replicas: vec![SiteId(1)],
             adopted: Default::default(),
             joining: Default::default(),
-            behind: Default::default(),
+            stale_replicas: Default::default(),
             lost: false,
         }]
         .into(),
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: Default::default(),
-        splitting: Default::default(),
+        repartitioning: Default::default(),
     })
 }
 
@@ -98,7 +98,7 @@ fn plan(columns: Vec<usize>) -> ScanPlan {
 }
 
 async fn load(store: &Store, space: &Arc<Space>, codec: &TableCodec, fragment: u32, chunk: i64) -> Result<Duration> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut committing = Duration::ZERO;
     for from in (0..ROWS).step_by(chunk as usize) {
         let txn = store.begin(TxnOptions::default());
@@ -111,7 +111,7 @@ async fn load(store: &Store, space: &Arc<Space>, codec: &TableCodec, fragment: u
         committing += commit.elapsed();
     }
     report("  of which in commit", ROWS as u64, committing);
-    Ok(began.elapsed())
+    Ok(started_at.elapsed())
 }
 
 fn scans(store: &Store, space: &Arc<Space>, codec: &Arc<TableCodec>, fragment: u32, state: &str) -> Result<()> {
@@ -119,13 +119,13 @@ fn scans(store: &Store, space: &Arc<Space>, codec: &Arc<TableCodec>, fragment: u
         [("count", vec![]), ("one integer", vec![1]), ("all six columns", (0..6).collect::<Vec<_>>())]
     {
         let txn = store.begin(TxnOptions::default());
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut rows = 0;
         for batch in codec.scan(&txn, space, fragment, &plan(columns))? {
             rows += batch?.num_rows();
         }
         assert_eq!(rows as i64, ROWS);
-        report(&format!("scan, {label}, {state}"), ROWS as u64, began.elapsed());
+        report(&format!("scan, {label}, {state}"), ROWS as u64, started_at.elapsed());
     }
     Ok(())
 }
@@ -133,12 +133,12 @@ fn scans(store: &Store, space: &Arc<Space>, codec: &Arc<TableCodec>, fragment: u
 fn gets(store: &Store, space: &Arc<Space>, codec: &TableCodec, fragment: u32, state: &str) -> Result<()> {
     let gets = 300_000u64;
     let txn = store.begin(TxnOptions::default());
-    let began = Instant::now();
+    let started_at = Instant::now();
     for n in 0..gets {
         let key = Value::Int8((n.wrapping_mul(2_654_435_761) % ROWS as u64) as i64);
         assert!(codec.get(&txn, space, fragment, &[key])?.is_some());
     }
-    report(&format!("point get, {state}"), gets, began.elapsed());
+    report(&format!("point get, {state}"), gets, started_at.elapsed());
     Ok(())
 }
 
@@ -159,13 +159,13 @@ async fn writes(store: &Store, space: &Arc<Space>) -> Result<()> {
     const COUNT: u64 = 100_000;
     let mut best = Duration::MAX;
     for _ in 0..7 {
-        let began = Instant::now();
+        let started_at = Instant::now();
         for n in 0..COUNT {
             let txn = store.begin(TxnOptions::default());
             small_transaction(&txn, space, 0, n).await?;
             txn.rollback();
         }
-        best = best.min(began.elapsed());
+        best = best.min(started_at.elapsed());
     }
     report("small transactions, rolled back", COUNT, best);
     Ok(())
@@ -173,13 +173,13 @@ async fn writes(store: &Store, space: &Arc<Space>) -> Result<()> {
 
 async fn commits(store: &Arc<Store>, space: &Arc<Space>, clients: u64, durable: bool) -> Result<()> {
     let done = Arc::new(AtomicU64::new(0));
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut tasks = Vec::new();
     for client in 0..clients {
         let (store, space, done) = (store.clone(), space.clone(), done.clone());
         tasks.push(tokio::spawn(async move {
             let mut n = 0u64;
-            while began.elapsed() < Duration::from_secs(2) {
+            while started_at.elapsed() < Duration::from_secs(2) {
                 let txn = store.begin(TxnOptions { synchronous_commit: durable, ..TxnOptions::default() });
                 small_transaction(&txn, &space, client, n).await?;
                 txn.commit().await?;
@@ -193,7 +193,7 @@ async fn commits(store: &Arc<Store>, space: &Arc<Space>, clients: u64, durable: 
         task.await.map_err(|e| atoll_model::Error::internal(e.to_string()))??;
     }
     let kind = if durable { "durable" } else { "asynchronous" };
-    report(&format!("{kind} commits, {clients} clients"), done.load(Ordering::Relaxed), began.elapsed());
+    report(&format!("{kind} commits, {clients} clients"), done.load(Ordering::Relaxed), started_at.elapsed());
     Ok(())
 }
 
@@ -216,7 +216,7 @@ async fn run(dir: &std::path::Path) -> Result<()> {
     scans(&store, &space, &plain, 1, "settled")?;
     gets(&store, &space, &plain, 1, "settled")?;
     let txn = store.begin(TxnOptions::default());
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut rows = 0u64;
     for uid in 0..200 {
         let by_uid = ScanPlan {
@@ -229,14 +229,14 @@ async fn run(dir: &std::path::Path) -> Result<()> {
             rows += batch?.num_rows() as u64;
         }
     }
-    report("rows through an index, 100 per value", rows, began.elapsed());
+    report("rows through an index, 100 per value", rows, started_at.elapsed());
     println!("{:<52} {:>9} MB", "disk", store.disk_bytes()? >> 20);
     store.close()
 }
 
 fn main() -> std::result::Result<(), Box<dyn std::error::Error>> {
-    let given = std::env::args().skip(1).find(|a| !a.starts_with('-'));
-    let temporary = tempfile::tempdir_in(given.as_deref().unwrap_or("."))?;
+    let directory = std::env::args().skip(1).find(|a| !a.starts_with('-'));
+    let temporary = tempfile::tempdir_in(directory.as_deref().unwrap_or("."))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(run(temporary.path()))?;
     Ok(())

@@ -34,7 +34,7 @@ fn codec() -> Result<Arc<TableCodec>, atoll_model::Error> {
         replicas: vec![SiteId(1)],
         adopted: Default::default(),
         joining: Default::default(),
-        behind: Default::default(),
+        stale_replicas: Default::default(),
         lost: false,
     };
     let table = Table {
@@ -53,7 +53,7 @@ fn codec() -> Result<Arc<TableCodec>, atoll_model::Error> {
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: Default::default(),
-        splitting: Default::default(),
+        repartitioning: Default::default(),
     };
     Ok(Arc::new(TableCodec::new(Arc::new(table))?))
 }
@@ -107,15 +107,16 @@ impl Fixture {
             self.codec.scan(txn, &self.space, fragment, &full_scan(columns))?.collect::<Result<_, _>>()?;
         // Scan twice: the first scan fills the cache and the second hits it.
         for _ in 0..2 {
-            let (found, _) = self.scan_cached(txn, fragment, columns)?;
-            assert_eq!(found, expected, "columns {columns:?} of fragment {fragment}");
+            let (actual, _) = self.scan_cached(txn, fragment, columns)?;
+            assert_eq!(actual, expected, "columns {columns:?} of fragment {fragment}");
         }
         Ok(())
     }
 
     async fn write(&self, txn: &Txn, fragment: u32, changes: &[Change]) -> Result<(), atoll_model::Error> {
-        let at = WriteContext { txn, space: &self.space, fragment, wait: LockWait::Timeout(Duration::from_secs(10)) };
-        self.codec.apply(at, changes).await
+        let context =
+            WriteContext { txn, space: &self.space, fragment, wait: LockWait::Timeout(Duration::from_secs(10)) };
+        self.codec.apply(context, changes).await
     }
 }
 
@@ -134,7 +135,7 @@ async fn cached_scans_match_row_scans() -> TestResult {
         txn.commit().await?;
     }
     let mut random = rand::rngs::SmallRng::seed_from_u64(7);
-    let mut open: Vec<Txn> = vec![];
+    let mut open_txns: Vec<Txn> = vec![];
     let choices: [&[usize]; 6] = [&[0], &[1], &[2, 0], &[0, 1, 2], &[], &[1, 2]];
     for step in 0..60 {
         match random.random_range(0..4) {
@@ -151,8 +152,8 @@ async fn cached_scans_match_row_scans() -> TestResult {
                     txn.commit().await?;
                 }
             }
-            1 if open.len() < 4 => open.push(fixture.begin(Isolation::RepeatableRead)),
-            1 => drop(open.swap_remove(random.random_range(0..4))),
+            1 if open_txns.len() < 4 => open_txns.push(fixture.begin(Isolation::RepeatableRead)),
+            1 => drop(open_txns.swap_remove(random.random_range(0..4))),
             2 => {
                 // Uncommitted writes are visible only to the transaction that made them.
                 let txn = fixture.begin(Isolation::ReadCommitted);
@@ -165,7 +166,7 @@ async fn cached_scans_match_row_scans() -> TestResult {
         }
         let columns = choices[random.random_range(0..choices.len())];
         fixture.check(&fixture.begin(Isolation::ReadCommitted), random.random_range(1..3), columns)?;
-        for txn in &open {
+        for txn in &open_txns {
             fixture.check(txn, random.random_range(1..3), columns)?;
         }
     }
@@ -187,9 +188,9 @@ async fn cached_sum_is_constant_during_transfers() -> TestResult {
     let writer = {
         let (fixture, stop) = (fixture.clone(), stop.clone());
         tokio::spawn(async move {
-            let mut moved = 0_i64;
+            let mut transfers = 0_i64;
             while !stop.load(Ordering::Relaxed) {
-                let (from, to) = (moved % ROWS, (moved * 7 + 1) % ROWS);
+                let (from, to) = (transfers % ROWS, (transfers * 7 + 1) % ROWS);
                 let txn = fixture.begin(Isolation::ReadCommitted);
                 let read = |id: i64| fixture.codec.get(&txn, &fixture.space, 1, &[Value::Int8(id)]);
                 let (Some(a), Some(b)) = (read(from)?, read(to)?) else { break };
@@ -201,28 +202,28 @@ async fn cached_sum_is_constant_during_transfers() -> TestResult {
                     fixture.write(&txn, 1, &changes).await?;
                     txn.commit().await?;
                 }
-                moved += 1;
+                transfers += 1;
             }
-            Ok::<i64, atoll_model::Error>(moved)
+            Ok::<i64, atoll_model::Error>(transfers)
         })
     };
-    let until = std::time::Instant::now() + Duration::from_secs(2);
-    let mut through_cache = 0;
-    while std::time::Instant::now() < until {
+    let deadline = std::time::Instant::now() + Duration::from_secs(2);
+    let mut cached_scans = 0;
+    while std::time::Instant::now() < deadline {
         let txn = fixture.begin(Isolation::ReadCommitted);
         let (batches, used_cache) = fixture.scan_cached(&txn, 1, &[1])?;
-        through_cache += usize::from(used_cache);
-        let sum: i64 = batches.iter().map(|b| -> i64 { numbers(b).values().iter().sum() }).sum();
+        cached_scans += usize::from(used_cache);
+        let sum: i64 = batches.iter().map(|b| -> i64 { int64_column(b).values().iter().sum() }).sum();
         assert_eq!(sum, ROWS * 100);
         tokio::task::yield_now().await;
     }
     stop.store(true, Ordering::Relaxed);
-    let moved = writer.await??;
-    assert!(moved > 10 && through_cache > 0, "{moved} transfers, {through_cache} scans through the cache");
+    let transfers = writer.await??;
+    assert!(transfers > 10 && cached_scans > 0, "{transfers} transfers, {cached_scans} scans through the cache");
     Ok(())
 }
 
-fn numbers(batch: &RecordBatch) -> &Int64Array {
+fn int64_column(batch: &RecordBatch) -> &Int64Array {
     batch.column(0).as_primitive()
 }
 

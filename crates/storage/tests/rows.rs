@@ -57,14 +57,14 @@ fn table(columns: Vec<Column>, key: &[u16], indexes: Vec<Index>) -> Table {
             replicas: vec![SiteId(1)],
             adopted: Default::default(),
             joining: Default::default(),
-            behind: Default::default(),
+            stale_replicas: Default::default(),
             lost: false,
         }]
         .into(),
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: Default::default(),
-        splitting: Default::default(),
+        repartitioning: Default::default(),
     }
 }
 
@@ -72,7 +72,7 @@ fn codec(table: Table) -> Arc<TableCodec> {
     Arc::new(TableCodec::new(Arc::new(table)).expect("layout"))
 }
 
-fn scan_all(columns: usize) -> ScanPlan {
+fn full_scan_plan(columns: usize) -> ScanPlan {
     ScanPlan {
         columns: (0..columns).collect(),
         index: 0,
@@ -91,15 +91,15 @@ fn store() -> Result<(tempfile::TempDir, Store, Arc<Space>), Box<dyn std::error:
     Ok((dir, store, space))
 }
 
-fn ints(batches: &[RecordBatch], at: usize) -> Vec<Option<i32>> {
+fn int4_column(batches: &[RecordBatch], column_index: usize) -> Vec<Option<i32>> {
     let column = |b: &RecordBatch| -> Vec<Option<i32>> {
-        let array = b.column(at).as_any().downcast_ref::<arrow_array::Int32Array>().expect("int4");
+        let array = b.column(column_index).as_any().downcast_ref::<arrow_array::Int32Array>().expect("int4");
         array.iter().collect()
     };
     batches.iter().flat_map(column).collect()
 }
 
-fn with_isolation<'a>(txn: &'a Txn, space: &'a Arc<Space>) -> WriteContext<'a> {
+fn write_context<'a>(txn: &'a Txn, space: &'a Arc<Space>) -> WriteContext<'a> {
     WriteContext { txn, space, fragment: FRAGMENT, wait: WAIT }
 }
 
@@ -137,7 +137,7 @@ fn sql_type() -> impl Strategy<Value = SqlType> {
 
 /// Generates values of a type, including extremes and frequent duplicates.
 fn value(ty: &SqlType) -> BoxedStrategy<Value> {
-    let some = match ty {
+    let non_null = match ty {
         SqlType::Bool => any::<bool>().prop_map(Value::Bool).boxed(),
         SqlType::Int2 => any::<i16>().prop_map(Value::Int2).boxed(),
         SqlType::Int4 => prop_oneof![-3..3i32, any::<i32>()].prop_map(Value::Int4).boxed(),
@@ -162,14 +162,14 @@ fn value(ty: &SqlType) -> BoxedStrategy<Value> {
         SqlType::Array(item) => prop::collection::vec(value(item), 0..4).prop_map(Value::Array).boxed(),
         other => panic!("no strategy for {other}"),
     };
-    prop_oneof![6 => some, 1 => Just(Value::Null)].boxed()
+    prop_oneof![6 => non_null, 1 => Just(Value::Null)].boxed()
 }
 
-fn same(a: &Value, b: &Value) -> bool {
+fn values_equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Float4(a), Value::Float4(b)) => a.to_bits() == b.to_bits() || (a.is_nan() && b.is_nan()),
         (Value::Float8(a), Value::Float8(b)) => a.to_bits() == b.to_bits() || (a.is_nan() && b.is_nan()),
-        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| values_equal(a, b)),
         _ => a == b,
     }
 }
@@ -192,8 +192,8 @@ proptest! {
         let changes: Vec<_> = values.iter().enumerate()
             .map(|(k, v)| Change::Insert(vec![Value::Int4(k as i32), v.clone()]))
             .collect();
-        runtime.block_on(codec.apply(with_isolation(&txn, &space), &changes)).expect("apply");
-        let batches = scan(&codec, &txn, &space, &scan_all(2)).expect("scan");
+        runtime.block_on(codec.apply(write_context(&txn, &space), &changes)).expect("apply");
+        let batches = scan(&codec, &txn, &space, &full_scan_plan(2)).expect("scan");
         let mut n = 0;
         for batch in &batches {
             prop_assert_eq!(batch.schema().field(1).clone(), ty.field("v", true));
@@ -202,7 +202,7 @@ proptest! {
                 prop_assert_eq!(array.is_null(row), values[n].is_null());
                 let single = array.slice(row, 1);
                 let row = codec.get(&txn, &space, FRAGMENT, &[Value::Int4(n as i32)]).expect("get").expect("row");
-                prop_assert!(same(&row[1], &values[n]));
+                prop_assert!(values_equal(&row[1], &values[n]));
                 prop_assert!(array_equals(&single, &values[n]), "{:?} {:?}", single, values[n]);
                 n += 1;
             }
@@ -221,8 +221,12 @@ fn array_equals(array: &dyn Array, value: &Value) -> bool {
         Value::Int2(v) => array.as_primitive::<Int16Type>().value(0) == *v,
         Value::Int4(v) => array.as_primitive::<Int32Type>().value(0) == *v,
         Value::Int8(v) => array.as_primitive::<Int64Type>().value(0) == *v,
-        Value::Float4(v) => same(&Value::Float4(array.as_primitive::<Float32Type>().value(0)), &Value::Float4(*v)),
-        Value::Float8(v) => same(&Value::Float8(array.as_primitive::<Float64Type>().value(0)), &Value::Float8(*v)),
+        Value::Float4(v) => {
+            values_equal(&Value::Float4(array.as_primitive::<Float32Type>().value(0)), &Value::Float4(*v))
+        }
+        Value::Float8(v) => {
+            values_equal(&Value::Float8(array.as_primitive::<Float64Type>().value(0)), &Value::Float8(*v))
+        }
         Value::Numeric(v, _) => array.as_primitive::<Decimal128Type>().value(0) == *v,
         Value::Text(v) => array.as_string::<i32>().value(0) == v,
         Value::Bytea(v) => array.as_binary::<i32>().value(0) == v,
@@ -250,7 +254,7 @@ async fn reads_rows_after_adding_and_dropping_columns() -> TestResult {
     ));
     let txn = store.begin(TxnOptions::default());
     let old = vec![Value::Int4(1), Value::Text("dropped".into()), Value::Int4(5)];
-    v1.apply(with_isolation(&txn, &space), &[Change::Insert(old)]).await?;
+    v1.apply(write_context(&txn, &space), &[Change::Insert(old)]).await?;
     // Simulate `DROP COLUMN gone, ADD COLUMN added text[] DEFAULT '{x,NULL}'`.
     let missing = Value::Array(vec![Value::Text("x".into()), Value::Null]);
     let mut added = column(3, "added", SqlType::Array(Box::new(SqlType::Text)), false);
@@ -261,12 +265,12 @@ async fn reads_rows_after_adding_and_dropping_columns() -> TestResult {
         vec![],
     ));
     let new = vec![Value::Int4(2), Value::Int4(6), Value::Null];
-    v2.apply(with_isolation(&txn, &space), &[Change::Insert(new.clone())]).await?;
-    let kept = vec![Value::Int4(1), Value::Int4(5), missing.clone()];
-    assert_eq!(v2.get(&txn, &space, FRAGMENT, &[Value::Int4(1)])?, Some(kept));
+    v2.apply(write_context(&txn, &space), &[Change::Insert(new.clone())]).await?;
+    let expected_old_row = vec![Value::Int4(1), Value::Int4(5), missing.clone()];
+    assert_eq!(v2.get(&txn, &space, FRAGMENT, &[Value::Int4(1)])?, Some(expected_old_row));
     assert_eq!(v2.get(&txn, &space, FRAGMENT, &[Value::Int4(2)])?, Some(new));
-    let batches = scan(&v2, &txn, &space, &scan_all(3))?;
-    assert_eq!(ints(&batches, 1), [Some(5), Some(6)]);
+    let batches = scan(&v2, &txn, &space, &full_scan_plan(3))?;
+    assert_eq!(int4_column(&batches, 1), [Some(5), Some(6)]);
     assert!(array_equals(&batches[0].column(2).slice(0, 1), &missing));
     assert!(batches[0].column(2).is_null(1));
     Ok(())
@@ -290,16 +294,15 @@ async fn enforces_primary_key_and_unique_indexes() -> TestResult {
     let txn = store.begin(TxnOptions::default());
     let rows = [row(1, Some("a"), 10), row(2, Some("b"), 10), row(3, None, 20), row(4, None, 20)];
     let inserts: Vec<_> = rows.iter().cloned().map(Change::Insert).collect();
-    t.apply(with_isolation(&txn, &space), &inserts).await?;
+    t.apply(write_context(&txn, &space), &inserts).await?;
     txn.commit().await?;
     assert_eq!(store.fragment_size(&space, FRAGMENT).rows, 4);
 
     let txn = store.begin(TxnOptions::default());
-    let error = t.apply(with_isolation(&txn, &space), &[Change::Insert(row(1, Some("z"), 0))]).await.expect_err("key");
+    let error = t.apply(write_context(&txn, &space), &[Change::Insert(row(1, Some("z"), 0))]).await.expect_err("key");
     assert_eq!((error.kind(), error.constraint_name()), (ErrorKind::UniqueViolation, Some("t_pkey")));
     assert_eq!(error.detail_text(), Some("Key (k)=(1) already exists."));
-    let error =
-        t.apply(with_isolation(&txn, &space), &[Change::Insert(row(9, Some("a"), 0))]).await.expect_err("value");
+    let error = t.apply(write_context(&txn, &space), &[Change::Insert(row(9, Some("a"), 0))]).await.expect_err("value");
     assert_eq!((error.kind(), error.constraint_name()), (ErrorKind::UniqueViolation, Some("t_u_key")));
     txn.rollback();
 
@@ -310,42 +313,44 @@ async fn enforces_primary_key_and_unique_indexes() -> TestResult {
         Change::Update { old: rows[1].clone(), new: row(7, Some("a"), 11) },
         Change::Delete(rows[2].clone()),
     ];
-    t.apply(with_isolation(&txn, &space), &swap).await?;
-    let found = t.find_unique(with_isolation(&txn, &space), 1, &[Value::Text("a".into())], LockMode::Shared).await?;
+    t.apply(write_context(&txn, &space), &swap).await?;
+    let found = t.find_unique(write_context(&txn, &space), 1, &[Value::Text("a".into())], LockMode::Shared).await?;
     assert_eq!(found, Some(row(7, Some("a"), 11)));
-    assert_eq!(t.find_unique(with_isolation(&txn, &space), 1, &[Value::Null], LockMode::Shared).await?, None);
-    assert_eq!(t.find_unique(with_isolation(&txn, &space), 0, &[Value::Int4(2)], LockMode::Shared).await?, None);
+    assert_eq!(t.find_unique(write_context(&txn, &space), 1, &[Value::Null], LockMode::Shared).await?, None);
+    assert_eq!(t.find_unique(write_context(&txn, &space), 0, &[Value::Int4(2)], LockMode::Shared).await?, None);
     txn.commit().await?;
     assert_eq!(store.fragment_size(&space, FRAGMENT).rows, 3);
 
     // Inserting a value waits for a transaction that is removing it.
     let remover = store.begin(TxnOptions::default());
-    t.apply(with_isolation(&remover, &space), &[Change::Delete(row(1, Some("b"), 10))]).await?;
+    t.apply(write_context(&remover, &space), &[Change::Delete(row(1, Some("b"), 10))]).await?;
     let inserter = store.begin(TxnOptions::default());
     let insert = [Change::Insert(row(8, Some("b"), 0))];
-    let short = LockWait::Timeout(Duration::from_millis(20));
-    let error =
-        t.apply(WriteContext { wait: short, ..with_isolation(&inserter, &space) }, &insert).await.expect_err("held");
+    let short_timeout = LockWait::Timeout(Duration::from_millis(20));
+    let error = t
+        .apply(WriteContext { wait: short_timeout, ..write_context(&inserter, &space) }, &insert)
+        .await
+        .expect_err("held");
     assert_eq!(error.kind(), ErrorKind::LockTimeout);
     inserter.rollback();
     remover.commit().await?;
     let inserter = store.begin(TxnOptions::default());
-    t.apply(with_isolation(&inserter, &space), &insert).await?;
+    t.apply(write_context(&inserter, &space), &insert).await?;
     inserter.commit().await?;
 
     // Index scans sort NULLs last and support both directions and bounds.
     let txn = store.begin(TxnOptions::default());
-    let by_u = ScanPlan { index: 1, ..scan_all(3) };
-    assert_eq!(ints(&scan(&t, &txn, &space, &by_u)?, 0), [Some(7), Some(8), Some(4)]);
+    let by_u = ScanPlan { index: 1, ..full_scan_plan(3) };
+    assert_eq!(int4_column(&scan(&t, &txn, &space, &by_u)?, 0), [Some(7), Some(8), Some(4)]);
     let backwards = ScanPlan { reverse: true, limit: Some(2), ..by_u.clone() };
-    assert_eq!(ints(&scan(&t, &txn, &space, &backwards)?, 0), [Some(4), Some(8)]);
-    let some = ScanPlan {
+    assert_eq!(int4_column(&scan(&t, &txn, &space, &backwards)?, 0), [Some(4), Some(8)]);
+    let bounded = ScanPlan {
         lower: Bound::Excluded(vec![Value::Text("a".into())]),
         upper: Bound::Excluded(vec![Value::Null]),
         ..by_u
     };
-    assert_eq!(ints(&scan(&t, &txn, &space, &some)?, 0), [Some(8)]);
-    let count = ScanPlan { columns: vec![], index: 2, ..scan_all(0) };
+    assert_eq!(int4_column(&scan(&t, &txn, &space, &bounded)?, 0), [Some(8)]);
+    let count = ScanPlan { columns: vec![], index: 2, ..full_scan_plan(0) };
     assert_eq!(scan(&t, &txn, &space, &count)?.iter().map(RecordBatch::num_rows).sum::<usize>(), 3);
     Ok(())
 }
@@ -362,23 +367,23 @@ async fn oversized_keys_are_rejected_and_not_found() -> TestResult {
     let row = |k: &str, u: &str| -> Row { vec![Value::Text(k.into()), Value::Text(u.into())] };
     let long = "k".repeat(70_000);
     let txn = store.begin(TxnOptions::default());
-    t.apply(with_isolation(&txn, &space), &[Change::Insert(row("a", "a")), Change::Insert(row("kk", "z"))]).await?;
+    t.apply(write_context(&txn, &space), &[Change::Insert(row("a", "a")), Change::Insert(row("kk", "z"))]).await?;
     txn.commit().await?;
     let txn = store.begin(TxnOptions::default());
     for row in [row(&long, "x"), row("x", &long)] {
-        let error = t.apply(with_isolation(&txn, &space), &[Change::Insert(row)]).await.expect_err("too long");
+        let error = t.apply(write_context(&txn, &space), &[Change::Insert(row)]).await.expect_err("too long");
         assert_eq!(error.kind(), ErrorKind::ProgramLimit);
     }
     let key = [Value::Text(long)];
     assert_eq!(t.get(&txn, &space, FRAGMENT, &key)?, None);
-    assert_eq!(t.find_unique(with_isolation(&txn, &space), 1, &key, LockMode::Exclusive).await?, None);
-    assert_eq!(t.lock_rows(with_isolation(&txn, &space), &[key.to_vec()], LockMode::Exclusive).await?[0].row, None);
+    assert_eq!(t.find_unique(write_context(&txn, &space), 1, &key, LockMode::Exclusive).await?, None);
+    assert_eq!(t.lock_rows(write_context(&txn, &space), &[key.to_vec()], LockMode::Exclusive).await?[0].row, None);
     txn.rollback();
     let txn = store.begin(TxnOptions::default());
     for (index, smaller, greater) in [(0, 2, 0), (1, 1, 1)] {
         for bound in [Bound::Included(key.to_vec()), Bound::Excluded(key.to_vec())] {
-            let below = ScanPlan { index, upper: bound.clone(), ..scan_all(1) };
-            let above = ScanPlan { index, lower: bound, ..scan_all(1) };
+            let below = ScanPlan { index, upper: bound.clone(), ..full_scan_plan(1) };
+            let above = ScanPlan { index, lower: bound, ..full_scan_plan(1) };
             for (plan, rows) in [(below, smaller), (above, greater)] {
                 let found = scan(&t, &txn, &space, &plan)?;
                 assert_eq!(found.iter().map(RecordBatch::num_rows).sum::<usize>(), rows);
@@ -392,25 +397,26 @@ async fn oversized_keys_are_rejected_and_not_found() -> TestResult {
 async fn indexes_are_built_from_the_newest_rows() -> TestResult {
     let (_dir, store, space) = store()?;
     let columns = || vec![column(0, "k", SqlType::Int4, true), column(1, "n", SqlType::Int4, false)];
-    let (plain, unique) =
+    let (unindexed, unique) =
         (codec(table(columns(), &[0], vec![])), codec(table(columns(), &[0], vec![index(1, "u", &[1], true)])));
     let row = |k: i32, n: i32| vec![Value::Int4(k), Value::Int4(n)];
     let builder = store.begin(TxnOptions { isolation: Isolation::RepeatableRead, ..TxnOptions::default() });
-    assert_eq!(scan(&plain, &builder, &space, &scan_all(2))?.len(), 0);
+    assert_eq!(scan(&unindexed, &builder, &space, &full_scan_plan(2))?.len(), 0);
     let writer = store.begin(TxnOptions::default());
-    plain.apply(with_isolation(&writer, &space), &[Change::Insert(row(1, 5)), Change::Insert(row(2, 6))]).await?;
+    unindexed.apply(write_context(&writer, &space), &[Change::Insert(row(1, 5)), Change::Insert(row(2, 6))]).await?;
     writer.commit().await?;
-    unique.build_index(with_isolation(&builder, &space), 1)?;
+    unique.build_index(write_context(&builder, &space), 1)?;
     builder.commit().await?;
     let txn = store.begin(TxnOptions::default());
     assert_eq!(
-        ints(&scan(&unique, &txn, &space, &ScanPlan { index: 1, reverse: true, ..scan_all(2) })?, 0),
+        int4_column(&scan(&unique, &txn, &space, &ScanPlan { index: 1, reverse: true, ..full_scan_plan(2) })?, 0),
         [Some(2), Some(1)]
     );
-    let twice = store.begin(TxnOptions::default());
-    plain.apply(with_isolation(&twice, &space), &[Change::Insert(row(3, 6))]).await?;
-    let again = codec(table(columns(), &[0], vec![index(2, "again", &[1], true)]));
-    let error = again.build_index(with_isolation(&twice, &space), 2).expect_err("the value 6 is duplicated");
+    let duplicate_writer = store.begin(TxnOptions::default());
+    unindexed.apply(write_context(&duplicate_writer, &space), &[Change::Insert(row(3, 6))]).await?;
+    let second_index = codec(table(columns(), &[0], vec![index(2, "again", &[1], true)]));
+    let error =
+        second_index.build_index(write_context(&duplicate_writer, &space), 2).expect_err("the value 6 is duplicated");
     assert_eq!(error.detail_text(), Some("Key (n)=(6) is duplicated."));
     Ok(())
 }
@@ -421,31 +427,33 @@ async fn locking_reports_changed_rows() -> TestResult {
     let t = codec(table(vec![column(0, "k", SqlType::Int4, true), column(1, "n", SqlType::Int4, false)], &[0], vec![]));
     let row = |n: i32| vec![Value::Int4(1), Value::Int4(n)];
     let txn = store.begin(TxnOptions::default());
-    t.apply(with_isolation(&txn, &space), &[Change::Insert(row(1))]).await?;
+    t.apply(write_context(&txn, &space), &[Change::Insert(row(1))]).await?;
     txn.commit().await?;
     let keys = [vec![Value::Int4(1)]];
-    let (waiting, strict) = (
+    let (read_committed, repeatable_read) = (
         store.begin(TxnOptions::default()),
         store.begin(TxnOptions { isolation: Isolation::RepeatableRead, ..TxnOptions::default() }),
     );
     let first = store.begin(TxnOptions::default());
-    let locked = t.lock_rows(with_isolation(&first, &space), &keys, LockMode::Exclusive).await?;
+    let locked = t.lock_rows(write_context(&first, &space), &keys, LockMode::Exclusive).await?;
     assert!(locked[0].locked && !locked[0].changed && locked[0].row == Some(row(1)));
     let skipped = t
         .lock_rows(
-            WriteContext { wait: LockWait::Never, ..with_isolation(&waiting, &space) },
+            WriteContext { wait: LockWait::Never, ..write_context(&read_committed, &space) },
             &keys,
             LockMode::Exclusive,
         )
         .await?;
     assert!(!skipped[0].locked);
-    t.apply(with_isolation(&first, &space), &[Change::Update { old: row(1), new: row(2) }]).await?;
+    t.apply(write_context(&first, &space), &[Change::Update { old: row(1), new: row(2) }]).await?;
     first.commit().await?;
-    let locked = t.lock_rows(with_isolation(&waiting, &space), &keys, LockMode::Exclusive).await?;
+    let locked = t.lock_rows(write_context(&read_committed, &space), &keys, LockMode::Exclusive).await?;
     assert!(locked[0].changed && locked[0].row == Some(row(2)));
-    waiting.rollback();
-    let error =
-        t.lock_rows(with_isolation(&strict, &space), &keys, LockMode::Exclusive).await.expect_err("first updater wins");
+    read_committed.rollback();
+    let error = t
+        .lock_rows(write_context(&repeatable_read, &space), &keys, LockMode::Exclusive)
+        .await
+        .expect_err("first updater wins");
     assert_eq!(error.kind(), ErrorKind::SerializationFailure);
     Ok(())
 }
@@ -475,16 +483,16 @@ proptest! {
         };
         for (operation, a, b, u, n) in steps {
             let (key, new) = ((a, b), (u, n));
-            let taken = u.is_some() && model.iter().any(|(k, (other, _))| *other == u && *k != key);
+            let is_duplicate = u.is_some() && model.iter().any(|(k, (other, _))| *other == u && *k != key);
             let (change, fails) = match (operation, model.get(&key)) {
-                (0, None) => (Change::Insert(row(key, new)), taken),
+                (0, None) => (Change::Insert(row(key, new)), is_duplicate),
                 (0, Some(_)) => (Change::Insert(row(key, new)), true),
-                (1 | 2, Some(old)) => (Change::Update { old: row(key, *old), new: row(key, new) }, taken),
+                (1 | 2, Some(old)) => (Change::Update { old: row(key, *old), new: row(key, new) }, is_duplicate),
                 (3, Some(old)) => (Change::Delete(row(key, *old)), false),
                 _ => continue,
             };
             let txn = store.begin(TxnOptions::default());
-            let outcome = runtime.block_on(t.apply(with_isolation(&txn, &space), std::slice::from_ref(&change)));
+            let outcome = runtime.block_on(t.apply(write_context(&txn, &space), std::slice::from_ref(&change)));
             prop_assert_eq!(outcome.is_err(), fails, "{:?}", change);
             if fails {
                 txn.rollback();
@@ -498,8 +506,8 @@ proptest! {
         }
         let txn = store.begin(TxnOptions::default());
         prop_assert_eq!(store.fragment_size(&space, FRAGMENT).rows, model.len() as u64);
-        let found = scan(&t, &txn, &space, &scan_all(4)).expect("scan");
-        let columns: Vec<_> = (0..4).map(|at| ints(&found, at)).collect();
+        let found = scan(&t, &txn, &space, &full_scan_plan(4)).expect("scan");
+        let columns: Vec<_> = (0..4).map(|at| int4_column(&found, at)).collect();
         let rows: Vec<_> = (0..columns[0].len()).map(|i| [0, 1, 2, 3].map(|c: usize| columns[c][i])).collect();
         let expected: Vec<_> = model.iter().map(|(k, v)| [Some(k.0), v.0, Some(k.1), Some(v.1)]).collect();
         prop_assert_eq!(rows, expected);
@@ -508,17 +516,17 @@ proptest! {
                 index: 2,
                 lower: Bound::Included(vec![Value::Int4(n)]),
                 upper: Bound::Included(vec![Value::Int4(n)]),
-                ..scan_all(4)
+                ..full_scan_plan(4)
             };
             let found = scan(&t, &txn, &space, &plan).expect("by index");
             let mut expected: Vec<_> = model.iter().filter(|(_, v)| v.1 == n).map(|(k, v)| (v.0.is_none(), v.0, *k)).collect();
             expected.sort();
-            prop_assert_eq!(ints(&found, 1), expected.iter().map(|e| e.1).collect::<Vec<_>>());
-            prop_assert_eq!(ints(&found, 2), expected.iter().map(|e| Some(e.2.1)).collect::<Vec<_>>());
+            prop_assert_eq!(int4_column(&found, 1), expected.iter().map(|e| e.1).collect::<Vec<_>>());
+            prop_assert_eq!(int4_column(&found, 2), expected.iter().map(|e| Some(e.2.1)).collect::<Vec<_>>());
         }
         // Bounds on the first column of a composite key.
-        let plan = ScanPlan { lower: Bound::Excluded(vec![Value::Int4(0)]), upper: Bound::Included(vec![Value::Int4(1)]), ..scan_all(4) };
+        let plan = ScanPlan { lower: Bound::Excluded(vec![Value::Int4(0)]), upper: Bound::Included(vec![Value::Int4(1)]), ..full_scan_plan(4) };
         let found = scan(&t, &txn, &space, &plan).expect("by prefix");
-        prop_assert_eq!(ints(&found, 2), model.keys().filter(|k| k.0 == 1).map(|k| Some(k.1)).collect::<Vec<_>>());
+        prop_assert_eq!(int4_column(&found, 2), model.keys().filter(|k| k.0 == 1).map(|k| Some(k.1)).collect::<Vec<_>>());
     }
 }

@@ -26,10 +26,10 @@ type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 /// The on-disk state of a store whose process crashed.
 struct CrashedStore {
     /// A copy of the store's directory without the journal.
-    rest: TempDir,
+    dir_without_journal: TempDir,
     journal: Vec<u8>,
     /// The end offset of each commit in the journal.
-    ends: Vec<usize>,
+    commit_end_offsets: Vec<usize>,
     commits: Vec<Rows>,
 }
 
@@ -47,13 +47,13 @@ fn read_journal(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Copies a directory recursively, except for the files that match `exclude`.
-fn copy(from: &Path, to: &Path, exclude: impl Fn(&Path) -> bool + Copy) -> io::Result<()> {
+fn copy_dir(from: &Path, to: &Path, exclude: impl Fn(&Path) -> bool + Copy) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let path = entry?.path();
         let target = to.join(path.file_name().unwrap_or_default());
         if path.is_dir() {
-            copy(&path, &target, exclude)?;
+            copy_dir(&path, &target, exclude)?;
         } else if !exclude(&path) {
             fs::copy(&path, target)?;
         }
@@ -67,12 +67,15 @@ fn is_journal(path: &Path) -> bool {
 
 impl CrashedStore {
     /// Runs the commits in order and captures the files as a crash would leave them.
-    async fn after(commits: Vec<Rows>, synchronous_commit: bool) -> Result<CrashedStore, Box<dyn std::error::Error>> {
+    async fn after_commits(
+        commits: Vec<Rows>,
+        synchronous_commit: bool,
+    ) -> Result<CrashedStore, Box<dyn std::error::Error>> {
         let dir = tempfile::tempdir()?;
         let store = Store::open(dir.path(), options())?;
         let space = store.space("main")?;
         let journal = dir.path().join("lsm/0.jnl");
-        let mut ends = vec![];
+        let mut commit_end_offsets = vec![];
         for (n, rows) in commits.iter().enumerate() {
             // The first commit is always durable, so that recovery has something to preserve.
             let synchronous_commit = synchronous_commit || n == 0;
@@ -81,17 +84,17 @@ impl CrashedStore {
                 txn.put(&space, key, value)?;
             }
             txn.commit().await?;
-            ends.push(read_journal(&journal)?.len());
+            commit_end_offsets.push(read_journal(&journal)?.len());
         }
-        let rest = tempfile::tempdir()?;
-        copy(dir.path(), rest.path(), is_journal)?;
-        Ok(CrashedStore { rest, journal: read_journal(&journal)?, ends, commits })
+        let dir_without_journal = tempfile::tempdir()?;
+        copy_dir(dir.path(), dir_without_journal.path(), is_journal)?;
+        Ok(CrashedStore { dir_without_journal, journal: read_journal(&journal)?, commit_end_offsets, commits })
     }
 
     /// Returns the byte range of a commit in the journal.
     fn commit_range(&self, commit: usize) -> Range<usize> {
-        let before = commit.checked_sub(1).map_or(0, |before| self.ends[before]);
-        before..self.ends[commit]
+        let before = commit.checked_sub(1).map_or(0, |before| self.commit_end_offsets[before]);
+        before..self.commit_end_offsets[commit]
     }
 
     /// Splits a byte range of the journal at page boundaries.
@@ -101,7 +104,7 @@ impl CrashedStore {
     }
 
     /// Returns the journal with the given ranges zeroed, as if they had never been written.
-    fn without<'a>(&self, parts: impl IntoIterator<Item = &'a Range<usize>>) -> Vec<u8> {
+    fn journal_with_zeroed<'a>(&self, parts: impl IntoIterator<Item = &'a Range<usize>>) -> Vec<u8> {
         let mut journal = self.journal.clone();
         parts.into_iter().for_each(|part| journal[part.clone()].fill(0));
         journal
@@ -113,49 +116,51 @@ impl CrashedStore {
     /// Returns the error from opening the store.
     async fn recover_with(&self, journal: &[u8]) -> Result<usize, Error> {
         let dir = tempfile::tempdir().expect("could not create a temporary directory");
-        copy(self.rest.path(), dir.path(), |_| false).expect("could not copy the store");
+        copy_dir(self.dir_without_journal.path(), dir.path(), |_| false).expect("could not copy the store");
         let path = dir.path().join("lsm/0.jnl");
         fs::File::create(&path).and_then(|mut file| file.write_all(journal)).expect("could not write the journal");
         let store = Store::open(dir.path(), options()).inspect_err(|_| {
             assert!(
-                fs::read(&path).is_ok_and(|now| now == journal),
+                fs::read(&path).is_ok_and(|current| current == journal),
                 "the journal was modified although the store failed to open"
             );
         })?;
-        let found = rows(&store)?;
-        let recovered = (0..=self.commits.len()).find(|recovered| found == sorted(&self.commits[..*recovered]));
-        let recovered = recovered
-            .unwrap_or_else(|| panic!("the {} recovered rows do not match any prefix of the commits", found.len()));
+        let recovered_rows = read_all_rows(&store)?;
+        let recovered =
+            (0..=self.commits.len()).find(|recovered| recovered_rows == sorted_rows(&self.commits[..*recovered]));
+        let recovered = recovered.unwrap_or_else(|| {
+            panic!("the {} recovered rows do not match any prefix of the commits", recovered_rows.len())
+        });
         Ok(recovered)
     }
 }
 
-fn rows(store: &Store) -> Result<Rows, Error> {
+fn read_all_rows(store: &Store) -> Result<Rows, Error> {
     let txn = store.begin(TxnOptions::default());
     let rows = txn.scan(&store.space("main")?, Bound::Unbounded, Bound::Unbounded, false);
     rows.map(|row| row.map(|(key, value)| (key.to_vec(), value.payload().to_vec()))).collect()
 }
 
-fn sorted(commits: &[Rows]) -> Rows {
+fn sorted_rows(commits: &[Rows]) -> Rows {
     let mut rows = commits.concat();
     rows.sort();
     rows
 }
 
-fn random(rng: &mut StdRng, length: usize) -> Vec<u8> {
+fn random_bytes(rng: &mut StdRng, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     rng.fill_bytes(&mut bytes);
     bytes
 }
 
 /// Generates compressible text.
-fn text(length: usize) -> Vec<u8> {
+fn compressible_text(length: usize) -> Vec<u8> {
     let lines = (0..).flat_map(|n: u32| format!("line {n} of a text that compresses well\n").into_bytes());
     lines.take(length).collect()
 }
 
 /// Returns the rows of a commit with one large row between two small ones.
-fn large(name: &str, value: Vec<u8>) -> Rows {
+fn large_commit(name: &str, value: Vec<u8>) -> Rows {
     let row = |part: &str, value| (format!("{name}/{part}").into_bytes(), value);
     vec![row("a", b"small".to_vec()), row("b", value), row("c", b"small".to_vec())]
 }
@@ -163,17 +168,22 @@ fn large(name: &str, value: Vec<u8>) -> Rows {
 #[tokio::test]
 async fn truncates_tail_with_unwritten_pages() -> TestResult {
     let mut rng = StdRng::seed_from_u64(1);
-    for last in [random(&mut rng, 40_000), text(300_000)] {
-        let commits = vec![large("1", random(&mut rng, 10_000)), large("2", text(10_000)), large("3", last)];
-        let crashed = CrashedStore::after(commits, true).await?;
+    for last in [random_bytes(&mut rng, 40_000), compressible_text(300_000)] {
+        let commits = vec![
+            large_commit("1", random_bytes(&mut rng, 10_000)),
+            large_commit("2", compressible_text(10_000)),
+            large_commit("3", last),
+        ];
+        let crashed = CrashedStore::after_commits(commits, true).await?;
         assert_eq!(crashed.recover_with(&crashed.journal).await?, 3);
         let pages = CrashedStore::pages(crashed.commit_range(2));
         let mut cases: Vec<Vec<_>> = pages.iter().map(|page| vec![page.clone()]).collect();
         cases.extend((0..20).map(|_| pages.iter().filter(|_| rng.random()).cloned().collect()));
         cases.push(pages);
         for lost in cases.iter().filter(|lost| !lost.is_empty()) {
-            let found = crashed.recover_with(&crashed.without(lost)).await.map_err(|e| format!("{lost:?}: {e}"))?;
-            assert_eq!(found, 2, "without {lost:?}");
+            let recovered =
+                crashed.recover_with(&crashed.journal_with_zeroed(lost)).await.map_err(|e| format!("{lost:?}: {e}"))?;
+            assert_eq!(recovered, 2, "without {lost:?}");
         }
     }
     Ok(())
@@ -182,16 +192,18 @@ async fn truncates_tail_with_unwritten_pages() -> TestResult {
 #[tokio::test]
 async fn truncates_tail_torn_at_any_offset() -> TestResult {
     let mut rng = StdRng::seed_from_u64(2);
-    let small = vec![(b"3/a".to_vec(), random(&mut rng, 30)), (b"3/b".to_vec(), vec![]), (b"3/c".to_vec(), vec![3; 9])];
-    for (last, step) in [(small, 1), (large("3", random(&mut rng, 9_000)), 331)] {
-        let commits = vec![large("1", random(&mut rng, 5_000)), large("2", text(5_000)), last];
-        let crashed = CrashedStore::after(commits, true).await?;
+    let small =
+        vec![(b"3/a".to_vec(), random_bytes(&mut rng, 30)), (b"3/b".to_vec(), vec![]), (b"3/c".to_vec(), vec![3; 9])];
+    for (last, step) in [(small, 1), (large_commit("3", random_bytes(&mut rng, 9_000)), 331)] {
+        let commits =
+            vec![large_commit("1", random_bytes(&mut rng, 5_000)), large_commit("2", compressible_text(5_000)), last];
+        let crashed = CrashedStore::after_commits(commits, true).await?;
         for end in crashed.commit_range(2).step_by(step) {
             // The file either ends at the tear or continues with preallocated zeros.
             for zeros in [0, 2 * PAGE] {
                 let torn = [&crashed.journal[..end], &vec![0; zeros][..]].concat();
-                let found = crashed.recover_with(&torn).await.map_err(|e| format!("cut at {end}: {e}"))?;
-                assert_eq!(found, 2, "cut at {end}");
+                let recovered = crashed.recover_with(&torn).await.map_err(|e| format!("cut at {end}: {e}"))?;
+                assert_eq!(recovered, 2, "cut at {end}");
             }
         }
     }
@@ -202,38 +214,41 @@ async fn truncates_tail_torn_at_any_offset() -> TestResult {
 async fn rejects_corruption_before_complete_commits() -> TestResult {
     let mut rng = StdRng::seed_from_u64(4);
     let commits = vec![
-        large("1", random(&mut rng, 3_000)),
-        large("2", random(&mut rng, 20_000)),
-        large("3", text(300_000)),
-        large("4", random(&mut rng, 3_000)),
-        large("5", text(3_000)),
+        large_commit("1", random_bytes(&mut rng, 3_000)),
+        large_commit("2", random_bytes(&mut rng, 20_000)),
+        large_commit("3", compressible_text(300_000)),
+        large_commit("4", random_bytes(&mut rng, 3_000)),
+        large_commit("5", compressible_text(3_000)),
     ];
-    let crashed = CrashedStore::after(commits, true).await?;
-    let mut taken = vec![];
+    let crashed = CrashedStore::after_commits(commits, true).await?;
+    let mut undetected = vec![];
     for commit in 0..4 {
         let range = crashed.commit_range(commit);
         let mut cases = vec![];
         // Flip single bits in the commit header, row headers, values and commit trailer.
         let (head, tail) = (range.start..range.start + 60, range.end - 60..range.end);
         // Skip the commit's sequence number, which no checksum covers.
-        for at in head.filter(|at| !(5..13).contains(&(at - range.start))).chain(tail).chain(range.clone().step_by(611))
+        for offset in head
+            .filter(|offset| !(5..13).contains(&(offset - range.start)))
+            .chain(tail)
+            .chain(range.clone().step_by(611))
         {
             let mut journal = crashed.journal.clone();
-            journal[at] ^= 0x10;
-            cases.push((format!("commit {commit}, bit flipped in byte {at}"), journal));
+            journal[offset] ^= 0x10;
+            cases.push((format!("commit {commit}, bit flipped in byte {offset}"), journal));
         }
         // Simulate pages lost by the disk.
         for page in CrashedStore::pages(range) {
-            cases.push((format!("commit {commit}, zeros in {page:?}"), crashed.without([&page])));
+            cases.push((format!("commit {commit}, zeros in {page:?}"), crashed.journal_with_zeroed([&page])));
         }
         for (case, journal) in cases {
             match crashed.recover_with(&journal).await {
                 Err(error) => assert_eq!(error.kind(), ErrorKind::DataCorrupted, "{case}: {error}"),
-                Ok(found) => taken.push(format!("{case}: {found} of 5 commits were recovered")),
+                Ok(recovered) => undetected.push(format!("{case}: {recovered} of 5 commits were recovered")),
             }
         }
     }
-    assert!(taken.is_empty(), "opened without an error:\n{}", taken.join("\n"));
+    assert!(undetected.is_empty(), "opened without an error:\n{}", undetected.join("\n"));
     Ok(())
 }
 
@@ -246,14 +261,14 @@ async fn rejects_corruption_at_end_of_older_journal() -> TestResult {
     let (many, few) = (store.space("many")?, store.space("few")?);
     let mut rng = StdRng::seed_from_u64(6);
     let (older, newer) = (dir.path().join("lsm/0.jnl"), dir.path().join("lsm/1.jnl"));
-    let mut behind = 0;
+    let mut commits_since_rotation = 0;
     for n in 0u32.. {
         let txn = store.begin(TxnOptions::default());
-        txn.put(&many, &n.to_be_bytes(), &random(&mut rng, 1 << 20))?;
+        txn.put(&many, &n.to_be_bytes(), &random_bytes(&mut rng, 1 << 20))?;
         txn.put(&few, &n.to_be_bytes(), b"x")?;
         txn.commit().await?;
-        behind += u32::from(newer.exists());
-        if behind == 3 {
+        commits_since_rotation += u32::from(newer.exists());
+        if commits_since_rotation == 3 {
             break;
         }
         assert!(n < 500, "no second journal");
@@ -261,8 +276,8 @@ async fn rejects_corruption_at_end_of_older_journal() -> TestResult {
     drop((many, few, store));
     let mut journal = read_journal(&older)?;
     // Corrupt the trailer of the last commit.
-    let at = journal.len() - 2;
-    journal[at] ^= 0x10;
+    let offset = journal.len() - 2;
+    journal[offset] ^= 0x10;
     fs::write(&older, &journal)?;
     let error =
         Store::open(dir.path(), options()).err().ok_or("the last commit of the older journal was silently lost")?;

@@ -35,7 +35,7 @@ impl Options {
         let Some((head, query)) = url.split_once('?').filter(|_| url.contains("://")) else {
             return Ok((Self::default(), url.to_owned()));
         };
-        let (mut options, mut rest, mut signed) = (Self::default(), Vec::new(), false);
+        let (mut options, mut rest, mut verify_ca) = (Self::default(), Vec::new(), false);
         for parameter in query.split('&') {
             match parameter.split_once('=') {
                 Some(("sslrootcert", file)) => options.root = Some(file.to_owned()),
@@ -44,13 +44,13 @@ impl Options {
                     rest.push("sslmode=require");
                 }
                 Some(("sslmode", "verify-ca")) => {
-                    signed = true;
+                    verify_ca = true;
                     rest.push("sslmode=require");
                 }
                 _ => rest.push(parameter),
             }
         }
-        if (options.verify || signed) && options.root.is_none() {
+        if (options.verify || verify_ca) && options.root.is_none() {
             return Err("sslmode=verify-full and verify-ca require sslrootcert=FILE".into());
         }
         let separator = if rest.is_empty() { "" } else { "?" };

@@ -43,7 +43,7 @@ pub enum SiteError {
         /// The requested site.
         name: String,
         /// The existing sites.
-        known: String,
+        available: String,
     },
     /// The same site was given more than once.
     #[error("--site {0} is specified more than once")]
@@ -71,23 +71,23 @@ impl Placement {
     ///
     /// # Errors
     /// Fails if an argument is invalid.
-    pub fn of(args: &[SiteArg], known: &[String]) -> Result<Self, SiteError> {
-        let mut placed: Vec<ExternalSite> = Vec::with_capacity(args.len());
+    pub fn of(args: &[SiteArg], site_names: &[String]) -> Result<Self, SiteError> {
+        let mut external_sites: Vec<ExternalSite> = Vec::with_capacity(args.len());
         for SiteArg(text) in args {
             let (name, url) = text.split_once('=').filter(|(name, _)| is_name(name)).ok_or_else(|| {
-                SiteError::NoName { example: known.first().cloned().unwrap_or_else(|| "NAME".to_owned()) }
+                SiteError::NoName { example: site_names.first().cloned().unwrap_or_else(|| "NAME".to_owned()) }
             })?;
             let name = name.to_ascii_lowercase();
-            if !known.contains(&name) {
-                return Err(SiteError::Unknown { name, known: known.join(", ") });
+            if !site_names.contains(&name) {
+                return Err(SiteError::Unknown { name, available: site_names.join(", ") });
             }
-            if placed.iter().any(|other| other.name == name) {
+            if external_sites.iter().any(|other| other.name == name) {
                 return Err(SiteError::Duplicate(name));
             }
             let engine = engine(url).ok_or_else(|| SiteError::UnknownEngine(name.clone()))?;
-            placed.push(ExternalSite { name, engine, url: url.to_owned() });
+            external_sites.push(ExternalSite { name, engine, url: url.to_owned() });
         }
-        Ok(Self(placed))
+        Ok(Self(external_sites))
     }
 
     /// Returns true if all sites are embedded.
@@ -118,9 +118,9 @@ impl Placement {
 /// Returns the name of the site that a statement creates, if any.
 pub fn created_site_name(sql: &str) -> Option<String> {
     let mut words = sql.split_whitespace();
-    let makes =
+    let is_create_site =
         ["CREATE", "SITE"].iter().all(|word| words.next().is_some_and(|other| other.eq_ignore_ascii_case(word)));
-    let mut words = words.filter(|_| makes);
+    let mut words = words.filter(|_| is_create_site);
     let name = words.find(|word| !["IF", "NOT", "EXISTS"].iter().any(|other| other.eq_ignore_ascii_case(word)))?;
     Some(name.trim_end_matches(';').trim_matches('"').to_ascii_lowercase())
 }
@@ -156,18 +156,18 @@ mod tests {
     fn named_sites_are_created_on_their_servers() {
         let placement = place(&["hongkong=postgres://app:it's@h/news?sslmode=require", "Beijing=mariadb://app@b/news"])
             .expect("two sites");
-        let made = |sql: &str| placement.apply(sql.to_owned());
+        let rewrite = |sql: &str| placement.apply(sql.to_owned());
         assert_eq!(
-            made("CREATE SITE hongkong ENGINE embedded"),
+            rewrite("CREATE SITE hongkong ENGINE embedded"),
             "CREATE SITE hongkong ENGINE postgres OPTIONS (url 'postgres://app:it''s@h/news?sslmode=require')"
         );
         assert_eq!(
-            made("CREATE SITE beijing ENGINE embedded"),
+            rewrite("CREATE SITE beijing ENGINE embedded"),
             "CREATE SITE beijing ENGINE mysql OPTIONS (url 'mariadb://app@b/news')"
         );
-        assert_eq!(made("CREATE SITE macau ENGINE embedded"), "CREATE SITE macau ENGINE embedded");
-        assert_eq!(made("CREATE TABLE beijing (id int)"), "CREATE TABLE beijing (id int)");
-        assert_eq!(made("create  site if not exists Beijing;"), made("CREATE SITE beijing"));
+        assert_eq!(rewrite("CREATE SITE macau ENGINE embedded"), "CREATE SITE macau ENGINE embedded");
+        assert_eq!(rewrite("CREATE TABLE beijing (id int)"), "CREATE TABLE beijing (id int)");
+        assert_eq!(rewrite("create  site if not exists Beijing;"), rewrite("CREATE SITE beijing"));
         assert_eq!(placement.engines().collect::<Vec<_>>(), [("hongkong", "postgres"), ("beijing", "mysql")]);
         let moves: Vec<_> = placement.redirect_statements().collect();
         assert_eq!(moves[1], ("beijing", "ALTER SITE beijing OPTIONS (SET url 'mariadb://app@b/news')".to_owned()));
@@ -179,7 +179,7 @@ mod tests {
         const SECRET: &str = "s3cret";
         let engine = || SiteError::UnknownEngine("beijing".into());
         let no_name = || SiteError::NoName { example: "beijing".into() };
-        let unknown = || SiteError::Unknown { name: "macau".into(), known: "beijing, hongkong".into() };
+        let unknown = || SiteError::Unknown { name: "macau".into(), available: "beijing, hongkong".into() };
         let cases: [(&[&str], SiteError); 7] = [
             (&["macau=postgres://app:s3cret@h/d"], unknown()),
             (&["beijing=postgres://app:s3cret@h/d", "beijing=postgres://h/d"], SiteError::Duplicate("beijing".into())),

@@ -62,16 +62,16 @@ enum Outcome {
 
 /// Runs the subcommand.
 pub async fn run(args: TxnArgs) -> ExitCode {
-    let (asked, statements) = match args.command {
-        TxnCommand::List { asked } => (asked, vec![IN_PROGRESS.to_owned(), IN_DOUBT.to_owned()]),
-        TxnCommand::Resolve { id, outcome, asked } => {
+    let (connection, statements) = match args.command {
+        TxnCommand::List { asked: connection } => (connection, vec![IN_PROGRESS.to_owned(), IN_DOUBT.to_owned()]),
+        TxnCommand::Resolve { id, outcome, asked: connection } => {
             let outcome = match outcome {
                 Outcome::Commit => "commit",
                 Outcome::Rollback => "rollback",
             };
             let id = quote_literal(&id);
-            (asked, vec![format!("SELECT atoll.resolve_transaction({id}, '{outcome}') AS branches_ended")])
+            (connection, vec![format!("SELECT atoll.resolve_transaction({id}, '{outcome}') AS branches_ended")])
         }
     };
-    sql::run(SqlArgs::of(asked.url, statements, asked.format)).await
+    sql::run(SqlArgs::of(connection.url, statements, connection.format)).await
 }

@@ -110,7 +110,7 @@ async fn verify(client: &mut Client, args: &VerifyArgs, out: &mut dyn Write) -> 
                 printer = if args.quiet { None } else { Some(Printer::begin(&style, columns, out)?) };
             }
             Event::Row(row) => {
-                let is_summary = kind.and_then(|at| row.get(at)).is_some_and(|kind| kind == SUMMARY);
+                let is_summary = kind.and_then(|index| row.get(index)).is_some_and(|kind| kind == SUMMARY);
                 findings += u64::from(!is_summary);
                 if let Some(printer) = &mut printer {
                     printer.row(&row, out)?;

@@ -18,24 +18,24 @@ pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(super) struct Context {
     site: Arc<str>,
-    last: Arc<Mutex<Option<ConnectionFailure>>>,
+    last_failure: Arc<Mutex<Option<ConnectionFailure>>>,
 }
 
 #[derive(Clone)]
 struct ConnectionFailure {
-    at: Instant,
+    time: Instant,
     code: Code,
     reason: String,
 }
 
 impl Context {
     pub(super) fn new(site: &str) -> Context {
-        Context { site: site.into(), last: Arc::default() }
+        Context { site: site.into(), last_failure: Arc::default() }
     }
 
     /// Returns true if a connection has failed since `since`.
     pub(super) fn has_failed_since(&self, since: Instant) -> bool {
-        self.last.lock().as_ref().is_some_and(|failure| failure.at >= since)
+        self.last_failure.lock().as_ref().is_some_and(|failure| failure.time >= since)
     }
 
     /// Converts a library error about a topic into an Atoll error.
@@ -56,7 +56,12 @@ impl Context {
             }
             // The library repeats its report of a persistent failure every 30 seconds, so an older report no longer
             // applies.
-            _ => match self.last.lock().clone().filter(|failure| failure.at.elapsed() < Duration::from_secs(40)) {
+            _ => match self
+                .last_failure
+                .lock()
+                .clone()
+                .filter(|failure| failure.time.elapsed() < Duration::from_secs(40))
+            {
                 Some(ConnectionFailure { code: Code::Authentication, reason, .. }) => {
                     (ErrorKind::InvalidPassword, reason)
                 }
@@ -120,7 +125,8 @@ impl ClientContext for Context {
         if let Some(code @ (Code::BrokerTransportFailure | Code::Resolve | Code::Authentication | Code::SSL)) =
             error.rdkafka_error_code()
         {
-            *self.last.lock() = Some(ConnectionFailure { at: Instant::now(), code, reason: reason.to_owned() });
+            *self.last_failure.lock() =
+                Some(ConnectionFailure { time: Instant::now(), code, reason: reason.to_owned() });
         }
     }
 }
@@ -135,7 +141,7 @@ impl<T: Send + 'static> Client<T> {
     ///
     /// # Errors
     /// `InvalidParameterValue` if the library rejected the configuration.
-    pub(super) fn of(created: std::result::Result<T, KafkaError>) -> Result<Self> {
+    pub(super) fn from_result(created: std::result::Result<T, KafkaError>) -> Result<Self> {
         created.map(|client| Client(Some(client))).map_err(|error| {
             let reason_text = match error {
                 // Omit the error's other fields, which contain the setting's value.

@@ -28,12 +28,12 @@ pub(super) async fn deliver(producer: &Producer, topic: &str, records: &[NewReco
     let mut delivered = 0;
     for group in records.chunks(MAX_IN_FLIGHT) {
         let mut reports = Vec::with_capacity(group.len());
-        let mut not_queued = None;
+        let mut enqueue_error = None;
         for record in group {
             match enqueue(producer, topic, record).await {
                 Ok(report) => reports.push(report),
                 Err(error) => {
-                    not_queued = Some(error);
+                    enqueue_error = Some(error);
                     break;
                 }
             }
@@ -49,7 +49,7 @@ pub(super) async fn deliver(producer: &Producer, topic: &str, records: &[NewReco
         let is_uncertain = errors.iter().any(|error| !error.rdkafka_error_code().is_some_and(is_rejection));
         // The other records of a rejected batch only report that one of their neighbors was invalid.
         let is_secondary = |error: &KafkaError| error.rdkafka_error_code() == Some(Code::InvalidDifferentRecord);
-        if let Some(error) = errors.into_iter().chain(not_queued).min_by_key(is_secondary) {
+        if let Some(error) = errors.into_iter().chain(enqueue_error).min_by_key(is_secondary) {
             return Err(DeliveryFailure { error, delivered, is_uncertain });
         }
     }
@@ -64,7 +64,7 @@ async fn enqueue(producer: &Producer, topic: &str, record: &NewRecord) -> Result
         match producer.send_result(record) {
             Ok(report) => return Ok(report),
             // Queued records are eventually delivered or time out, which frees space.
-            Err((KafkaError::MessageProduction(Code::QueueFull), again)) => record = again,
+            Err((KafkaError::MessageProduction(Code::QueueFull), returned_record)) => record = returned_record,
             Err((error, _)) => return Err(error),
         }
         tokio::time::sleep(Duration::from_millis(5)).await;

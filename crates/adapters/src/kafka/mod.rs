@@ -56,14 +56,16 @@ fn producer(config: &ClientConfig, context: &Context) -> Result<Producer> {
     ] {
         config.set(name, value);
     }
-    Client::of(config.create_with_context(context.clone())).map(Arc::new)
+    Client::from_result(config.create_with_context(context.clone())).map(Arc::new)
 }
 
 /// Returns the number of partitions of a topic. Blocks.
-fn partitions(producer: &Producer, topic: &str) -> KafkaResult<i32> {
+fn partition_count(producer: &Producer, topic: &str) -> KafkaResult<i32> {
     let metadata = producer.client().fetch_metadata(Some(topic), BROKER_TIMEOUT)?;
-    let found = metadata.topics().first().ok_or(KafkaError::MetadataFetch(Code::UnknownTopic))?;
-    found.error().map_or(Ok(found.partitions().len() as i32), |error| Err(KafkaError::MetadataFetch(error.into())))
+    let topic_metadata = metadata.topics().first().ok_or(KafkaError::MetadataFetch(Code::UnknownTopic))?;
+    topic_metadata
+        .error()
+        .map_or(Ok(topic_metadata.partitions().len() as i32), |error| Err(KafkaError::MetadataFetch(error.into())))
 }
 
 impl Kafka {
@@ -92,7 +94,7 @@ impl Kafka {
 
     /// Replaces a producer that could not reach any broker. The new one bootstraps from the URL's hosts, because the
     /// brokers may have changed.
-    fn replace(&self, failed: &Producer, error: &Error) {
+    fn replace_failed_producer(&self, failed: &Producer, error: &Error) {
         let mut current = self.producer.lock();
         if error.kind() == ErrorKind::SiteUnavailable
             && Arc::ptr_eq(&current, failed)
@@ -113,28 +115,29 @@ impl Kafka {
             blocking(move || request(&task_producer, &name).map_err(|error| context.convert_error(&name, &error)))
                 .await;
         if let Err(error) = &result {
-            self.replace(&producer, error);
+            self.replace_failed_producer(&producer, error);
         }
-        let mut seen = self.topic_confirmed_at.lock();
-        seen.retain(|other, time| other != topic && time.elapsed() < TOPIC_CHECK_TTL);
-        result.inspect(|_| _ = seen.insert(topic.to_owned(), Instant::now()))
+        let mut confirmed_at = self.topic_confirmed_at.lock();
+        confirmed_at.retain(|other, time| other != topic && time.elapsed() < TOPIC_CHECK_TTL);
+        result.inspect(|_| _ = confirmed_at.insert(topic.to_owned(), Instant::now()))
     }
 }
 
 #[dyn_async]
 impl Broker for Kafka {
     async fn create(&self, topic: &str, count: u32, retention: Option<Duration>) -> Result<()> {
-        match self.query_metadata(topic, partitions).await {
+        match self.query_metadata(topic, partition_count).await {
             Err(error) if error.kind() == ErrorKind::UndefinedObject => {}
-            known => return known.map(drop),
+            result => return result.map(drop),
         }
-        let admin: Client<AdminClient<Context>> = Client::of(self.config.create_with_context(self.context.clone()))?;
+        let admin: Client<AdminClient<Context>> =
+            Client::from_result(self.config.create_with_context(self.context.clone()))?;
         let retention = retention.map_or_else(|| "-1".to_owned(), |retention| retention.as_millis().to_string());
         // Use the broker's default replication factor.
         let new = NewTopic::new(topic, count as i32, TopicReplication::Fixed(-1)).set("retention.ms", &retention);
         let options =
             AdminOptions::new().operation_timeout(Some(BROKER_TIMEOUT)).request_timeout(Some(2 * BROKER_TIMEOUT));
-        let reason = match admin.create_topics([&new], &options).await.map(|mut each| each.pop()) {
+        let reason = match admin.create_topics([&new], &options).await.map(|mut results| results.pop()) {
             Ok(Some(Err((_, code)))) if code != Code::TopicAlreadyExists => code.to_string(),
             Ok(_) => return Ok(()),
             Err(error) => error.to_string(),
@@ -151,9 +154,10 @@ WITH (topic = '…').",
 
     async fn extents(&self, topic: &str) -> Result<Vec<Range<i64>>> {
         self.query_metadata(topic, |producer, topic| {
-            let extent =
-                |at| producer.client().fetch_watermarks(topic, at, BROKER_TIMEOUT).map(|(low, high)| low..high);
-            (0..partitions(producer, topic)?).map(extent).collect()
+            let extent = |partition| {
+                producer.client().fetch_watermarks(topic, partition, BROKER_TIMEOUT).map(|(low, high)| low..high)
+            };
+            (0..partition_count(producer, topic)?).map(extent).collect()
         })
         .await
     }
@@ -164,14 +168,16 @@ WITH (topic = '…').",
             let message = format!("event of {bytes} bytes exceeds the Kafka limit of {MAX_RECORD_BYTES} bytes");
             return Err(Error::new(ErrorKind::ProgramLimit, message));
         }
-        let seen = self.topic_confirmed_at.lock().get(topic).copied();
-        if seen.is_none_or(|seen| seen.elapsed() > TOPIC_CHECK_TTL || self.context.has_failed_since(seen)) {
-            self.query_metadata(topic, partitions).await?;
+        let confirmed_at = self.topic_confirmed_at.lock().get(topic).copied();
+        if confirmed_at.is_none_or(|confirmed_at| {
+            confirmed_at.elapsed() > TOPIC_CHECK_TTL || self.context.has_failed_since(confirmed_at)
+        }) {
+            self.query_metadata(topic, partition_count).await?;
         }
         let producer = self.producer()?;
         deliver(&producer, topic, &records).await.map_err(|failure| {
             let cause = self.context.convert_delivery_error(topic, &failure.error);
-            self.replace(&producer, &cause);
+            self.replace_failed_producer(&producer, &cause);
             if !failure.is_uncertain && failure.delivered == 0 {
                 return cause;
             }

@@ -10,14 +10,14 @@ use rdkafka::ClientConfig;
 const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 
-fn invalid(reason: &str) -> Error {
+fn invalid_url(reason: &str) -> Error {
     Error::new(ErrorKind::InvalidParameterValue, format!("site option \"url\": {reason}"))
         .hint("Use kafka://[user:password@]host:port[,host:port…], or kafkas:// for TLS.")
 }
 
-fn one_of(name: &str, value: &str, known: &[&'static str]) -> Result<&'static str> {
-    let found = known.iter().copied().find(|known| known.eq_ignore_ascii_case(value));
-    found.ok_or_else(|| invalid(&format!("{name} must be one of {}", known.join(", "))))
+fn parse_choice(name: &str, value: &str, allowed: &[&'static str]) -> Result<&'static str> {
+    let matched = allowed.iter().copied().find(|allowed| allowed.eq_ignore_ascii_case(value));
+    matched.ok_or_else(|| invalid_url(&format!("{name} must be one of {}", allowed.join(", "))))
 }
 
 /// Returns the configuration shared by all clients of a site.
@@ -25,7 +25,7 @@ pub(super) fn client_config(site: &Site) -> Result<ClientConfig> {
     let (tls, rest) = match site.options.get("url").and_then(|url| url.split_once("://")) {
         Some(("kafka", rest)) => (false, rest),
         Some(("kafkas", rest)) => (true, rest),
-        _ => return Err(invalid("must begin with kafka:// or kafkas://")),
+        _ => return Err(invalid_url("must begin with kafka:// or kafkas://")),
     };
     let (authority, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (login, hosts) = authority.rsplit_once('@').map_or((None, authority), |(login, hosts)| (Some(login), hosts));
@@ -34,7 +34,7 @@ pub(super) fn client_config(site: &Site) -> Result<ClientConfig> {
         !host.contains(['/', '#']) && url::Url::parse(&format!("kafka://{host}")).is_ok_and(|url| url.host().is_some())
     };
     if !hosts.split(',').all(is_address) {
-        return Err(invalid("broker address must have the form host:port"));
+        return Err(invalid_url("broker address must have the form host:port"));
     }
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", hosts).set("client.id", "atoll").set("compression.type", "lz4");
@@ -47,13 +47,13 @@ pub(super) fn client_config(site: &Site) -> Result<ClientConfig> {
     let mut mechanism = "PLAIN";
     for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
         match &*name {
-            "mechanism" => mechanism = one_of("mechanism", &value, &MECHANISMS)?,
-            "compression" => _ = config.set("compression.type", one_of("compression", &value, &CODECS)?),
+            "mechanism" => mechanism = parse_choice("mechanism", &value, &MECHANISMS)?,
+            "compression" => _ = config.set("compression.type", parse_choice("compression", &value, &CODECS)?),
             "sslrootcert" if tls => _ = config.set("ssl.ca.location", value),
             "sslcert" if tls => _ = config.set("ssl.certificate.location", value),
             "sslkey" if tls => _ = config.set("ssl.key.location", value),
             _ => {
-                return Err(invalid(
+                return Err(invalid_url(
                     "valid parameters are mechanism and compression, and with TLS also sslrootcert, sslcert and sslkey",
                 ));
             }
@@ -67,7 +67,7 @@ pub(super) fn client_config(site: &Site) -> Result<ClientConfig> {
     config.set("security.protocol", protocol);
     if let Some(login) = login {
         let (user, password) =
-            login.split_once(':').ok_or_else(|| invalid("password is missing after the user name"))?;
+            login.split_once(':').ok_or_else(|| invalid_url("password is missing after the user name"))?;
         config.set("security.protocol", format!("sasl_{protocol}")).set("sasl.mechanism", mechanism);
         for (name, value) in [("sasl.username", user), ("sasl.password", password)] {
             config.set(name, percent_decode_str(value).decode_utf8_lossy());
@@ -81,18 +81,18 @@ mod tests {
     use super::*;
     use atoll_model::{SiteEngine, SiteId};
 
-    fn of_url(url: &str) -> Result<ClientConfig> {
+    fn config_from_url(url: &str) -> Result<ClientConfig> {
         let options = [("url".to_owned(), url.to_owned())].into();
         client_config(&Site { id: SiteId(7), name: "bus".into(), engine: SiteEngine::Kafka, options })
     }
 
     #[test]
     fn parses_brokers_and_credentials_from_url() -> Result<()> {
-        let config = of_url("kafka://ann:p%3Fss@word@a:9092,[::1]:9093/?compression=ZSTD")?;
+        let config = config_from_url("kafka://ann:p%3Fss@word@a:9092,[::1]:9093/?compression=ZSTD")?;
         let names = ["bootstrap.servers", "security.protocol", "sasl.username", "sasl.password", "compression.type"];
         let expected = ["a:9092,[::1]:9093", "sasl_plaintext", "ann", "p?ss@word", "zstd"];
         assert_eq!(names.map(|name| config.get(name)), expected.map(Some));
-        assert_eq!(of_url("kafkas://a:9093").is_ok(), cfg!(feature = "kafka-tls"));
+        assert_eq!(config_from_url("kafkas://a:9093").is_ok(), cfg!(feature = "kafka-tls"));
         Ok(())
     }
 
@@ -107,7 +107,7 @@ mod tests {
             "kafka://a?secret",
             "kafka://a?sslkey=secret",
         ] {
-            let error = of_url(url).expect_err(url);
+            let error = config_from_url(url).expect_err(url);
             assert_eq!(error.kind(), ErrorKind::InvalidParameterValue, "{url}");
             assert!(!format!("{error:?}").contains("secret"), "{error:?}");
         }

@@ -30,7 +30,7 @@ struct State {
     topic: String,
     offsets: Vec<i64>,
     /// The partitions whose end the reader has reached.
-    ended: BTreeSet<i32>,
+    exhausted_partitions: BTreeSet<i32>,
     /// An error that occurred after the last returned records, to be reported by the next fetch.
     failure: Option<KafkaError>,
 }
@@ -54,7 +54,7 @@ impl TopicReader {
         ] {
             config.set(name, value);
         }
-        let consumer: Client<BaseConsumer<Context>> = Client::of(config.create_with_context(context.clone()))?;
+        let consumer: Client<BaseConsumer<Context>> = Client::from_result(config.create_with_context(context.clone()))?;
         let mut assigned = TopicPartitionList::new();
         (0..)
             .zip(&offsets)
@@ -63,7 +63,7 @@ impl TopicReader {
             })
             .and_then(|()| consumer.assign(&assigned))
             .map_err(|error| context.convert_error(&topic, &error))?;
-        Ok(TopicReader(Some(State { consumer, topic, offsets, ended: BTreeSet::new(), failure: None })))
+        Ok(TopicReader(Some(State { consumer, topic, offsets, exhausted_partitions: BTreeSet::new(), failure: None })))
     }
 }
 
@@ -82,7 +82,7 @@ impl State {
                     bytes += message.key_len() + message.payload_len();
                     records.push(Record { partition: message.partition(), offset: message.offset(), time, key, value });
                 }
-                Err(KafkaError::PartitionEOF(partition)) => _ = self.ended.insert(partition),
+                Err(KafkaError::PartitionEOF(partition)) => _ = self.exhausted_partitions.insert(partition),
                 // These errors concern only one of several brokers, or the unused consumer group.
                 Err(KafkaError::MessageConsumption(
                     Code::BrokerTransportFailure | Code::Resolve | Code::GroupAuthorizationFailed,
@@ -95,7 +95,10 @@ impl State {
         }
         // The library's positions also advance past transaction markers, which retention may delete.
         let positions = if self.failure.is_none() { self.consumer.position()? } else { TopicPartitionList::new() };
-        let positions = positions.elements().into_iter().filter_map(|at| Some((at.partition(), at.offset().to_raw()?)));
+        let positions = positions
+            .elements()
+            .into_iter()
+            .filter_map(|element| Some((element.partition(), element.offset().to_raw()?)));
         for (partition, next) in positions.chain(records.iter().map(|record| (record.partition, record.offset + 1))) {
             if let Some(offset) = self.offsets.get_mut(partition as usize) {
                 *offset = next.max(*offset);
@@ -104,7 +107,11 @@ impl State {
         if let Some(error) = self.failure.take_if(|_| records.is_empty()) {
             return Err(error);
         }
-        Ok(FetchedBatch { records, offsets: self.offsets.clone(), caught_up: self.ended.len() == self.offsets.len() })
+        Ok(FetchedBatch {
+            records,
+            offsets: self.offsets.clone(),
+            caught_up: self.exhausted_partitions.len() == self.offsets.len(),
+        })
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 const READ_CHUNK_BYTES: usize = 256 << 10;
 
 /// The extension of a file that is being written.
-const PART: &str = "part";
+const PARTIAL_EXTENSION: &str = "part";
 
 /// A directory of objects, which are sharded into subdirectories by the last characters of their names.
 #[derive(Debug)]
@@ -54,19 +54,19 @@ impl Drop for PartialFileGuard<'_> {
 impl ObjectStore for Files {
     async fn write(&self, name: &str, mut bytes: ObjectBytes) -> Result<()> {
         let path = self.path(name);
-        let part = path.with_extension(PART);
+        let part = path.with_extension(PARTIAL_EXTENSION);
         let directory = path.parent().unwrap_or(&self.0).to_owned();
         let failed = |error| file_error(&part, &error);
         tokio::fs::create_dir_all(&directory).await.map_err(failed)?;
         let mut file = File::create_new(&part).await.map_err(failed)?;
-        let mut unfinished = PartialFileGuard(Some(&part));
+        let mut guard = PartialFileGuard(Some(&part));
         while let Some(bytes) = bytes.try_next().await? {
             file.write_all(&bytes).await.map_err(failed)?;
         }
         file.flush().await.map_err(failed)?;
         file.sync_all().await.map_err(failed)?;
         tokio::fs::rename(&part, &path).await.map_err(failed)?;
-        unfinished.0 = None;
+        guard.0 = None;
         // Sync the ancestor directories to make the name durable, because each of them may be new.
         for directory in path.ancestors().skip(1).take(3) {
             File::open(directory).await.map_err(failed)?.sync_all().await.map_err(failed)?;
@@ -81,20 +81,21 @@ impl ObjectStore for Files {
             _ => file_error(&path, &error),
         })?;
         file.seek(SeekFrom::Start(range.start)).await.map_err(|error| file_error(&path, &error))?;
-        let left = range.end.saturating_sub(range.start);
-        Ok(stream::try_unfold((file, left, path), |(mut file, left, path)| async move {
-            if left == 0 {
+        let remaining = range.end.saturating_sub(range.start);
+        Ok(stream::try_unfold((file, remaining, path), |(mut file, remaining, path)| async move {
+            if remaining == 0 {
                 return Ok(None);
             }
-            let mut piece = BytesMut::with_capacity(READ_CHUNK_BYTES);
-            let read = (&mut file).take(left).read_buf(&mut piece).await.map_err(|error| file_error(&path, &error))?;
+            let mut chunk = BytesMut::with_capacity(READ_CHUNK_BYTES);
+            let read =
+                (&mut file).take(remaining).read_buf(&mut chunk).await.map_err(|error| file_error(&path, &error))?;
             if read == 0 {
                 return Err(Error::new(
                     ErrorKind::Io,
                     format!("file \"{}\" is shorter than the requested range", path.display()),
                 ));
             }
-            Ok(Some((piece.freeze(), (file, left - read as u64, path))))
+            Ok(Some((chunk.freeze(), (file, remaining - read as u64, path))))
         })
         .boxed())
     }
@@ -109,21 +110,21 @@ impl ObjectStore for Files {
 
     fn list(&self) -> BoxStream<'static, Result<ObjectEntry>> {
         let root = self.0.clone();
-        stream::once(async move { on_disk(move || directories(&root)).await })
+        stream::once(async move { run_blocking(move || child_paths(&root)).await })
             .map_ok(|directories| stream::iter(directories.into_iter().map(Ok)))
             .try_flatten()
-            .and_then(|directory| on_disk(move || entries(&directory)))
+            .and_then(|directory| run_blocking(move || list_objects_in(&directory)))
             .map_ok(|entries| stream::iter(entries.into_iter().map(Ok)))
             .try_flatten()
             .boxed()
     }
 }
 
-async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(format!("could not list objects: {e}")))?
 }
 
-fn directories(root: &Path) -> Result<Vec<PathBuf>> {
+fn child_paths(root: &Path) -> Result<Vec<PathBuf>> {
     let failed = |error| file_error(root, &error);
     match fs::read_dir(root) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(vec![]),
@@ -131,22 +132,22 @@ fn directories(root: &Path) -> Result<Vec<PathBuf>> {
     }
 }
 
-fn entries(directory: &Path) -> Result<Vec<ObjectEntry>> {
-    let mut found = vec![];
-    for path in directories(directory)? {
+fn list_objects_in(directory: &Path) -> Result<Vec<ObjectEntry>> {
+    let mut objects = vec![];
+    for path in child_paths(directory)? {
         let Some(name) = path.file_name().and_then(|name| name.to_str()) else { continue };
-        match fs::metadata(&path).and_then(|about| about.modified()) {
-            Ok(written) => {
-                let since = written.duration_since(UNIX_EPOCH).unwrap_or_default();
-                let written = i64::try_from(since.as_micros()).unwrap_or(i64::MAX);
-                found.push(ObjectEntry { name: name.to_owned(), written });
+        match fs::metadata(&path).and_then(|metadata| metadata.modified()) {
+            Ok(written_at) => {
+                let since_epoch = written_at.duration_since(UNIX_EPOCH).unwrap_or_default();
+                let written_at = i64::try_from(since_epoch.as_micros()).unwrap_or(i64::MAX);
+                objects.push(ObjectEntry { name: name.to_owned(), written_at });
             }
             // The file was concurrently removed or renamed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(file_error(&path, &error)),
         }
     }
-    Ok(found)
+    Ok(objects)
 }
 
 fn file_error(path: &Path, error: &io::Error) -> Error {
@@ -159,27 +160,27 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    type Outcome = std::result::Result<(), Box<dyn std::error::Error>>;
+    type TestResult = std::result::Result<(), Box<dyn std::error::Error>>;
 
-    fn byte_stream(pieces: Vec<Result<Bytes>>) -> ObjectBytes {
-        stream::iter(pieces).boxed()
+    fn byte_stream(chunks: Vec<Result<Bytes>>) -> ObjectBytes {
+        stream::iter(chunks).boxed()
     }
 
     async fn read_range(files: &Files, name: &str, range: Range<u64>) -> Result<Vec<u8>> {
-        let pieces: Vec<Bytes> = files.read(name, range).await?.try_collect().await?;
-        Ok(pieces.concat())
+        let chunks: Vec<Bytes> = files.read(name, range).await?.try_collect().await?;
+        Ok(chunks.concat())
     }
 
     #[tokio::test]
-    async fn writes_are_atomic() -> Outcome {
+    async fn writes_are_atomic() -> TestResult {
         let directory = tempfile::tempdir()?;
         let files = Files::new(directory.path().join("objects"));
         assert!(files.list().try_collect::<Vec<_>>().await?.is_empty());
         files.write("aabb", byte_stream(vec![Ok(Bytes::from_static(b"12")), Ok(Bytes::from_static(b"345"))])).await?;
         assert_eq!(read_range(&files, "aabb", 0..5).await?, b"12345");
         assert_eq!(read_range(&files, "aabb", 1..4).await?, b"234");
-        let lost = Error::new(ErrorKind::ProtocolViolation, "the client is gone");
-        let failed = files.write("ccdd", byte_stream(vec![Ok(Bytes::from_static(b"12")), Err(lost)])).await;
+        let disconnect_error = Error::new(ErrorKind::ProtocolViolation, "the client is gone");
+        let failed = files.write("ccdd", byte_stream(vec![Ok(Bytes::from_static(b"12")), Err(disconnect_error)])).await;
         assert_eq!(failed.map_err(|e| e.kind()), Err(ErrorKind::ProtocolViolation));
         assert_eq!(read_range(&files, "ccdd", 0..1).await.map_err(|e| e.kind()), Err(ErrorKind::NoRow));
         let names: Vec<String> = files.list().map_ok(|entry| entry.name).try_collect().await?;
@@ -191,14 +192,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lists_partial_files_left_by_a_crash() -> Outcome {
+    async fn lists_partial_files_left_by_a_crash() -> TestResult {
         let directory = tempfile::tempdir()?;
         let files = Files::new(directory.path());
         fs::create_dir_all(directory.path().join("bb"))?;
         fs::write(directory.path().join("bb/aabb.part"), "1")?;
-        let found: Vec<ObjectEntry> = files.list().try_collect().await?;
-        assert_eq!(found[0].name, "aabb.part");
-        files.remove(&found[0].name).await?;
+        let objects: Vec<ObjectEntry> = files.list().try_collect().await?;
+        assert_eq!(objects[0].name, "aabb.part");
+        files.remove(&objects[0].name).await?;
         assert!(files.list().try_collect::<Vec<_>>().await?.is_empty());
         Ok(())
     }

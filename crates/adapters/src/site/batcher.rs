@@ -17,7 +17,7 @@
 //! If the holder is cancelled, the lane passes to the next queued caller, and the other callers in its batch resubmit
 //! their requests. The queue is bounded by the number of callers.
 
-use crate::per_event_loop::event_loop;
+use crate::per_event_loop::current_event_loop;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::future::Future;
@@ -110,7 +110,7 @@ impl<Q, A> State<Q, A> {
         State { lanes_in_use: 0, average_latency_micros: 0, waiting: VecDeque::new() }
     }
 
-    fn lanes(&self) -> u32 {
+    fn max_lanes(&self) -> u32 {
         (1 + self.average_latency_micros / 1000).min(MAX_LANES)
     }
 
@@ -200,35 +200,35 @@ impl<Q: Clone, A> Batcher<Q, A> {
             };
             self.wait_for_expected_callers().await;
             let (requests, others) = self.take_batch(request.clone());
-            let began = Instant::now();
+            let start = Instant::now();
             let mut responses = run(requests).await.into_iter();
             let now = Instant::now();
-            self.state.lock().record_latency(now - began);
+            self.state.lock().record_latency(now - start);
             self.expected_callers.0.lock().record_responses(now, others.len() + 1);
-            let own = responses.next();
+            let own_response = responses.next();
             drop(lane);
             distribute(others.into_iter().zip(responses));
-            if let Some(own) = own {
-                return own;
+            if let Some(own_response) = own_response {
+                return own_response;
             }
         }
     }
 
     fn acquire_or_enqueue(&self, request: &Q) -> Result<Lane<Q, A>, oneshot::Receiver<Wakeup<Q, A>>> {
         let mut state = self.state.lock();
-        if state.lanes_in_use < state.lanes() {
+        if state.lanes_in_use < state.max_lanes() {
             state.lanes_in_use += 1;
             return Ok(Lane(Some(self.state.clone())));
         }
         let (sender, receiver) = oneshot::channel();
-        state.waiting.push_back((request.clone(), Waiter { loop_id: event_loop(), sender }));
+        state.waiting.push_back((request.clone(), Waiter { loop_id: current_event_loop(), sender }));
         Err(receiver)
     }
 
     /// Waits for expected callers as long as they keep arriving.
     async fn wait_for_expected_callers(&self) {
-        let mut since = Instant::now();
-        let max_polls = self.expected_callers.0.lock().next_poll_budget(since);
+        let mut last_progress = Instant::now();
+        let max_polls = self.expected_callers.0.lock().next_poll_budget(last_progress);
         if max_polls == 0 {
             return;
         }
@@ -239,9 +239,9 @@ impl<Q: Clone, A> Batcher<Q, A> {
             let (mut expected, now) = (self.expected_callers.0.lock(), Instant::now());
             // Restart the timeout if a caller returned or more responses were sent.
             if expected.not_returned != not_returned {
-                (not_returned, since) = (expected.not_returned, now);
+                (not_returned, last_progress) = (expected.not_returned, now);
             }
-            if not_returned == 0 || is_full || poll == max_polls || now - since >= ARRIVAL_TIMEOUT {
+            if not_returned == 0 || is_full || poll == max_polls || now - last_progress >= ARRIVAL_TIMEOUT {
                 return expected.record_wait(max_polls);
             }
         }
@@ -264,17 +264,17 @@ impl<Q: Clone, A> Batcher<Q, A> {
 
 /// Delivers responses directly to callers on this event loop, and through one forwarding caller on each other loop.
 fn distribute<Q, A>(responses: impl Iterator<Item = Delivery<Q, A>>) {
-    let here = event_loop();
-    let mut elsewhere: Vec<Vec<Delivery<Q, A>>> = vec![];
+    let current_loop = current_event_loop();
+    let mut groups_by_loop: Vec<Vec<Delivery<Q, A>>> = vec![];
     for delivery in responses {
         let loop_id = delivery.0.loop_id;
-        match elsewhere.iter_mut().find(|group| group[0].0.loop_id == loop_id) {
-            _ if loop_id == here => deliver(delivery, vec![]),
+        match groups_by_loop.iter_mut().find(|group| group[0].0.loop_id == loop_id) {
+            _ if loop_id == current_loop => deliver(delivery, vec![]),
             Some(group) => group.push(delivery),
-            None => elsewhere.push(vec![delivery]),
+            None => groups_by_loop.push(vec![delivery]),
         }
     }
-    for mut group in elsewhere {
+    for mut group in groups_by_loop {
         if let Some(first) = group.pop() {
             deliver(first, group);
         }
@@ -282,24 +282,24 @@ fn distribute<Q, A>(responses: impl Iterator<Item = Delivery<Q, A>>) {
 }
 
 /// Sends a response to one caller, together with the responses that it must forward.
-fn deliver<Q, A>((mut one, mut response): Delivery<Q, A>, mut others: Vec<Delivery<Q, A>>) {
-    while let Err(Wakeup::Response(_, back)) = one.sender.send(Wakeup::Response(response, others)) {
+fn deliver<Q, A>((mut recipient, mut response): Delivery<Q, A>, mut others: Vec<Delivery<Q, A>>) {
+    while let Err(Wakeup::Response(_, undelivered)) = recipient.sender.send(Wakeup::Response(response, others)) {
         // The recipient was cancelled, so the next one has to forward the responses.
-        others = back;
+        others = undelivered;
         let Some(next) = others.pop() else { return };
-        (one, response) = next;
+        (recipient, response) = next;
     }
 }
 
 impl<Q, A> Drop for Lane<Q, A> {
     fn drop(&mut self) {
         let Some(mut batcher) = self.0.take() else { return };
-        let here = event_loop();
+        let current_loop = current_event_loop();
         loop {
             let next = {
                 let mut state = batcher.lock();
-                let near = state.waiting.iter().position(|(_, one)| one.loop_id == here);
-                let next = state.waiting.remove(near.unwrap_or(0));
+                let same_loop_position = state.waiting.iter().position(|(_, waiter)| waiter.loop_id == current_loop);
+                let next = state.waiting.remove(same_loop_position.unwrap_or(0));
                 if next.is_none() {
                     state.lanes_in_use -= 1;
                 }
@@ -310,7 +310,7 @@ impl<Q, A> Drop for Lane<Q, A> {
                 Ok(()) => return,
                 // That caller was cancelled. Offer the lane to the next one.
                 Err(Wakeup::Lane(mut lane)) => match lane.0.take() {
-                    Some(back) => batcher = back,
+                    Some(returned_state) => batcher = returned_state,
                     None => return,
                 },
                 Err(Wakeup::Response(..)) => return,
@@ -351,12 +351,12 @@ mod tests {
             .map(|n| Box::pin(batcher.submit(n, |requests| respond_with_batch_size(&semaphore, requests))))
             .collect();
         start_first_batch(&mut pending[0]);
-        let answering = futures::future::join_all(pending);
-        let opening = async {
+        let all_responses = futures::future::join_all(pending);
+        let release_permits = async {
             tokio::task::yield_now().await;
             semaphore.add_permits(2);
         };
-        let (responses, ()) = tokio::join!(answering, opening);
+        let (responses, ()) = tokio::join!(all_responses, release_permits);
         assert_eq!(responses, [(0, 1), (1, 7), (2, 7), (3, 7), (4, 7), (5, 7), (6, 7), (7, 7)]);
         assert_eq!(batcher.state.lock().lanes_in_use, 0);
     }
@@ -377,15 +377,15 @@ mod tests {
 
     #[test]
     fn backs_off_when_callers_do_not_return() {
-        let (mut expected, mut waited, mut now) = (ArrivalStats::default(), 0, Instant::now());
+        let (mut expected, mut full_waits, mut now) = (ArrivalStats::default(), 0, Instant::now());
         for _ in 0..640 {
             now += RETURN_WINDOW;
             expected.record_responses(now, 8);
             let max_polls = expected.next_poll_budget(now);
             expected.record_wait(max_polls);
-            waited += u32::from(max_polls == MAX_POLLS);
+            full_waits += u32::from(max_polls == MAX_POLLS);
         }
-        assert!((10..20).contains(&waited), "{waited}");
+        assert!((10..20).contains(&full_waits), "{full_waits}");
         // Half of the callers return.
         expected.not_returned = 4;
         expected.record_wait(1);
@@ -397,9 +397,9 @@ mod tests {
     #[tokio::test]
     async fn request_to_another_batcher_counts_as_return() {
         let expected_callers = Arc::<ExpectedCallers>::default();
-        let [one, other] = [(); 2].map(|()| Batcher::with_expected_callers(expected_callers.clone()));
+        let [first_batcher, other] = [(); 2].map(|()| Batcher::with_expected_callers(expected_callers.clone()));
         let expected = |not_returned| assert_eq!(expected_callers.0.lock().not_returned, not_returned);
-        assert_eq!(one.submit(1, async |requests: Vec<u32>| requests).await, 1);
+        assert_eq!(first_batcher.submit(1, async |requests: Vec<u32>| requests).await, 1);
         expected(1);
         let pending = other.submit(2, async |requests: Vec<u32>| {
             expected(0);
@@ -414,8 +414,8 @@ mod tests {
         let submit = |n| Box::pin(batcher.submit(n, |requests| respond_with_batch_size(&semaphore, requests)));
         let mut pending: Vec<_> = (0..6).map(submit).collect();
         start_first_batch(&mut pending[0]);
-        for one in &mut pending[1..] {
-            assert!(one.now_or_never().is_none());
+        for submission in &mut pending[1..] {
+            assert!(submission.now_or_never().is_none());
         }
         // One caller is running and five are queued. Cancel the first three, so that the lane passes to the fourth.
         (0..3).for_each(|_| drop(pending.remove(0)));
@@ -440,28 +440,31 @@ mod tests {
                 std::thread::yield_now();
             }
         };
-        let begun = std::sync::Barrier::new(2);
+        let first_batch_started = std::sync::Barrier::new(2);
         let event_loop = || tokio::runtime::Builder::new_current_thread().build().expect("the runtime should start");
-        let (here, there) = std::thread::scope(|scope| {
-            let here = scope.spawn(|| {
+        let (first_loop, second_loop) = std::thread::scope(|scope| {
+            let first_loop = scope.spawn(|| {
                 event_loop().block_on(async {
                     let mut first = Box::pin(submit(0));
                     start_first_batch(&mut first);
-                    begun.wait();
+                    first_batch_started.wait();
                     // The other loop's requests are queued first, but the lane must stay on this loop.
                     wait_for(3);
                     tokio::join!(first, submit(1))
                 })
             });
-            let there = scope.spawn(|| {
-                begun.wait();
+            let second_loop = scope.spawn(|| {
+                first_batch_started.wait();
                 event_loop().block_on(async { tokio::join!(submit(2), submit(3), submit(4)) })
             });
             wait_for(4);
             semaphore.add_permits(2);
-            (here.join().expect("the thread should not panic"), there.join().expect("the thread should not panic"))
+            (
+                first_loop.join().expect("the thread should not panic"),
+                second_loop.join().expect("the thread should not panic"),
+            )
         });
-        assert_eq!((here, there), ((0, 1), (1, 1, 1)));
+        assert_eq!((first_loop, second_loop), ((0, 1), (1, 1, 1)));
     }
 
     #[test]
@@ -472,7 +475,7 @@ mod tests {
             senders.into_iter().map(|sender| Waiter { loop_id: None, sender }).zip(0..).collect();
         let first = responses.pop().expect("there are four responses");
         deliver(first, responses);
-        let sender: Vec<_> = receivers.iter_mut().map(|one| one.try_recv().ok()).collect();
+        let sender: Vec<_> = receivers.iter_mut().map(|receiver| receiver.try_recv().ok()).collect();
         let [None, None, Some(Wakeup::Response(2, others))] = &sender[..] else {
             panic!("the next caller should receive the responses")
         };
@@ -484,9 +487,9 @@ mod tests {
         let mut state = State::<(), ()>::new();
         for (latency, lanes) in [(300, 1), (50_000, 7), (50_000, 8), (100, 8)] {
             state.record_latency(Duration::from_micros(latency));
-            assert_eq!(state.lanes(), lanes, "{latency}");
+            assert_eq!(state.max_lanes(), lanes, "{latency}");
         }
         (0..60).for_each(|_| state.record_latency(Duration::from_micros(100)));
-        assert_eq!(state.lanes(), 1);
+        assert_eq!(state.max_lanes(), 1);
     }
 }

@@ -22,9 +22,9 @@ pub(super) enum Phase {
 #[derive(Clone, Copy)]
 struct Savepoint {
     /// True if the savepoint has been sent to the server.
-    sent: bool,
+    is_sent: bool,
     /// True if the branch had written before the savepoint.
-    wrote: bool,
+    had_writes: bool,
 }
 
 /// The effect on the server of a rollback to a savepoint.
@@ -39,118 +39,118 @@ pub(super) enum SavepointRollback {
 /// The state of a branch whose transaction runs on a connection of type `L`. `R` is the engine-specific state of its
 /// reads.
 pub(super) struct State<L, R> {
-    pub(super) link: Option<Arc<L>>,
+    pub(super) connection: Option<Arc<L>>,
     pub(super) phase: Phase,
     /// True if a new statement has started since the read transaction began.
-    pub(super) stale: bool,
+    pub(super) is_read_stale: bool,
     /// Engine-specific state for the branch's reads.
     pub(super) reads: R,
-    pub(super) wrote: bool,
-    pub(super) locked: bool,
+    pub(super) has_writes: bool,
+    pub(super) has_requested_locks: bool,
     pub(super) snapshot: Timestamp,
     savepoints: Vec<Savepoint>,
     /// The savepoint that the server must roll back to before any other command.
     pending_rollback: Option<usize>,
     /// The first error. Once it is set, only a rollback is allowed.
-    failed: Option<Error>,
-    ended: bool,
+    first_error: Option<Error>,
+    is_ended: bool,
 }
 
 impl<L, R: Default> State<L, R> {
     pub(super) fn new(snapshot: Timestamp) -> Self {
         State {
-            link: None,
+            connection: None,
             phase: Phase::Idle,
-            stale: false,
+            is_read_stale: false,
             reads: R::default(),
-            wrote: false,
-            locked: false,
+            has_writes: false,
+            has_requested_locks: false,
             snapshot,
             savepoints: vec![],
             pending_rollback: None,
-            failed: None,
-            ended: false,
+            first_error: None,
+            is_ended: false,
         }
     }
 
     /// Returns an error if the branch has ended or failed.
     pub(super) fn check(&self) -> Result<()> {
-        if self.ended {
+        if self.is_ended {
             return Err(ended());
         }
         // All scans of a statement share the branch, and any of them may be the one whose error reaches the client.
         // Each must therefore report the original error.
-        self.failed.clone().map_or(Ok(()), Err)
+        self.first_error.clone().map_or(Ok(()), Err)
     }
 
     /// Records an error and returns the one to report. `InFailedTransaction` is replaced by the branch's first error.
     pub(super) fn fail(&mut self, error: Error) -> Error {
-        let first = self.failed.get_or_insert_with(|| error.clone());
+        let first = self.first_error.get_or_insert_with(|| error.clone());
         if error.kind() == ErrorKind::InFailedTransaction { first.clone() } else { error }
     }
 
     /// Takes the read transaction's connection. The flag is true if the transaction belongs to an earlier statement.
-    pub(super) fn take_read_link(&mut self) -> (Option<Arc<L>>, bool) {
-        (self.link.take(), std::mem::take(&mut self.stale))
+    pub(super) fn take_read_connection(&mut self) -> (Option<Arc<L>>, bool) {
+        (self.connection.take(), std::mem::take(&mut self.is_read_stale))
     }
 
     /// Sets the connection of the read transaction.
-    pub(super) fn set_read_link(&mut self, link: Arc<L>) -> Result<Arc<L>> {
-        self.enter_phase(Phase::Reading, link)
+    pub(super) fn set_read_connection(&mut self, connection: Arc<L>) -> Result<Arc<L>> {
+        self.enter_phase(Phase::Reading, connection)
     }
 
     /// Sets the connection of the main transaction, which has just begun, and queues all savepoints for it.
-    pub(super) fn set_write_link(&mut self, link: Arc<L>) -> Result<Arc<L>> {
+    pub(super) fn set_write_connection(&mut self, connection: Arc<L>) -> Result<Arc<L>> {
         self.pending_rollback = None;
-        self.savepoints.iter_mut().for_each(|savepoint| savepoint.sent = false);
-        self.enter_phase(Phase::Writing, link)
+        self.savepoints.iter_mut().for_each(|savepoint| savepoint.is_sent = false);
+        self.enter_phase(Phase::Writing, connection)
     }
 
     /// Sets the phase and the connection. Fails if the branch was rolled back while waiting for the connection, because
     /// the new server transaction would otherwise stay open.
-    fn enter_phase(&mut self, phase: Phase, link: Arc<L>) -> Result<Arc<L>> {
-        if self.ended {
+    fn enter_phase(&mut self, phase: Phase, connection: Arc<L>) -> Result<Arc<L>> {
+        if self.is_ended {
             return Err(ended());
         }
         self.phase = phase;
-        Ok(self.link.insert(link).clone())
+        Ok(self.connection.insert(connection).clone())
     }
 
     /// Returns the connection of the main transaction, if that has started.
-    pub(super) fn write_link(&self) -> Option<&Arc<L>> {
-        self.link.as_ref().filter(|_| self.phase == Phase::Writing)
+    pub(super) fn write_connection(&self) -> Option<&Arc<L>> {
+        self.connection.as_ref().filter(|_| self.phase == Phase::Writing)
     }
 
     pub(super) fn has_locks(&self) -> bool {
         // A locking request holds no locks if the main transaction failed to start.
-        self.wrote || self.locked && self.phase == Phase::Writing
+        self.has_writes || self.has_requested_locks && self.phase == Phase::Writing
     }
 
     /// Marks the branch as ended and takes its connection.
     pub(super) fn end(&mut self) -> Option<Arc<L>> {
-        self.ended = true;
-        self.link.take()
+        self.is_ended = true;
+        self.connection.take()
     }
 
     pub(super) fn savepoint(&mut self) -> u64 {
-        self.savepoints.push(Savepoint { sent: false, wrote: self.wrote });
+        self.savepoints.push(Savepoint { is_sent: false, had_writes: self.has_writes });
         self.savepoints.len() as u64 - 1
     }
 
     /// Rolls back to a savepoint. Returns `None` if it does not exist.
     pub(super) fn rollback_to(&mut self, savepoint: u64) -> Option<SavepointRollback> {
         let index = usize::try_from(savepoint).ok()?;
-        let Savepoint { sent, wrote } = *self.savepoints.get(index)?;
+        let Savepoint { is_sent, had_writes } = *self.savepoints.get(index)?;
         self.savepoints.truncate(index + 1);
-        self.wrote = wrote;
-        let failed = self.failed.take().is_some();
-        if self.phase == Phase::Writing && sent {
+        self.has_writes = had_writes;
+        let had_failed = self.first_error.take().is_some();
+        if self.phase == Phase::Writing && is_sent {
             self.pending_rollback = Some(index);
             return Some(SavepointRollback::AtServer);
         }
-        if self.phase != Phase::Writing && failed {
+        if self.phase != Phase::Writing && had_failed {
             self.phase = Phase::Idle;
-            self.link = None;
+            self.connection = None;
         }
         Some(SavepointRollback::LocalOnly)
     }
@@ -163,9 +163,9 @@ impl<L, R: Default> State<L, R> {
     /// Takes the pending savepoint commands, which must be sent before the next statement.
     pub(super) fn take_savepoint_commands(&mut self) -> Option<String> {
         let mut commands = Vec::from_iter(self.take_rollback_command());
-        for (index, savepoint) in self.savepoints.iter_mut().enumerate().filter(|(_, s)| !s.sent) {
+        for (index, savepoint) in self.savepoints.iter_mut().enumerate().filter(|(_, s)| !s.is_sent) {
             commands.push(format!("SAVEPOINT s{index}"));
-            savepoint.sent = true;
+            savepoint.is_sent = true;
         }
         (!commands.is_empty()).then(|| commands.join("; "))
     }
@@ -186,7 +186,7 @@ pub(super) fn ended() -> Error {
 }
 
 /// Returns the error for a commit that was sent but got no response.
-pub(super) fn lost_commit(site: &SiteName) -> Error {
+pub(super) fn commit_outcome_unknown(site: &SiteName) -> Error {
     let message = format!("connection to site \"{}\" was lost during a commit, whose outcome is not known", site.0);
     Error::new(ErrorKind::StatementCompletionUnknown, message)
         .hint("Check whether the transaction committed before retrying it.")

@@ -13,14 +13,14 @@ pub(super) struct GroupedChanges<'a> {
     pub(super) deletes: Vec<&'a Row>,
     pub(super) updates: Vec<(&'a Row, &'a Row)>,
     pub(super) inserts: Vec<&'a Row>,
-    unique: Vec<usize>,
+    unique_positions: Vec<usize>,
 }
 
 impl<'a> GroupedChanges<'a> {
     /// Groups the changes to a table by operation.
     pub(super) fn group(table: &Table, changes: &'a [RowChange]) -> Result<Self> {
-        let unique = index_columns::unique_positions(table)?;
-        let mut grouped = GroupedChanges { deletes: vec![], updates: vec![], inserts: vec![], unique };
+        let unique_positions = index_columns::unique_positions(table)?;
+        let mut grouped = GroupedChanges { deletes: vec![], updates: vec![], inserts: vec![], unique_positions };
         for change in changes {
             match change {
                 RowChange::Insert(row) => grouped.inserts.push(row),
@@ -28,12 +28,12 @@ impl<'a> GroupedChanges<'a> {
                 RowChange::Delete(row) => grouped.deletes.push(row),
             }
         }
-        if grouped.updates.iter().filter(|(old, new)| differs(&grouped.unique, old, new)).count() > 1 {
+        if grouped.updates.iter().filter(|(old, new)| differs(&grouped.unique_positions, old, new)).count() > 1 {
             let updates = std::mem::take(&mut grouped.updates);
-            let (moved, in_place): (Vec<_>, Vec<_>) =
-                updates.into_iter().partition(|(old, new)| differs(&grouped.unique, old, new));
+            let (changing_unique, in_place): (Vec<_>, Vec<_>) =
+                updates.into_iter().partition(|(old, new)| differs(&grouped.unique_positions, old, new));
             grouped.updates = in_place;
-            for (old, new) in moved {
+            for (old, new) in changing_unique {
                 grouped.deletes.push(old);
                 grouped.inserts.push(new);
             }
@@ -43,17 +43,18 @@ impl<'a> GroupedChanges<'a> {
 
     /// Returns the rows that add new values to the primary key or a unique index.
     pub(super) fn rows_with_new_unique_values(&self) -> Vec<&'a Row> {
-        let moved = self.updates.iter().filter(|(old, new)| differs(&self.unique, old, new)).map(|(_, new)| *new);
-        self.inserts.iter().copied().chain(moved).collect()
+        let changing_unique =
+            self.updates.iter().filter(|(old, new)| differs(&self.unique_positions, old, new)).map(|(_, new)| *new);
+        self.inserts.iter().copied().chain(changing_unique).collect()
     }
 }
 
 fn differs(positions: &[usize], old: &Row, new: &Row) -> bool {
-    positions.iter().any(|at| !old[*at].matches(&new[*at]))
+    positions.iter().any(|position| !old[*position].matches(&new[*position]))
 }
 
 /// Returns the approximate size of a row in bytes.
-pub(super) fn size(row: &Row) -> usize {
+pub(super) fn row_size(row: &Row) -> usize {
     row.iter().map(Value::size).sum()
 }
 
@@ -70,11 +71,11 @@ impl ChunkLimits {
         let (mut chunks, mut rest) = (vec![], rows);
         while !rest.is_empty() {
             let mut bytes = 0;
-            let full = rest.iter().position(|row| {
+            let overflow_position = rest.iter().position(|row| {
                 bytes += size(row);
                 bytes > self.bytes
             });
-            let count = full.unwrap_or(rest.len()).clamp(1, self.rows);
+            let count = overflow_position.unwrap_or(rest.len()).clamp(1, self.rows);
             let (chunk, others) = rest.split_at(count.min(rest.len()));
             chunks.push(chunk);
             rest = others;
@@ -87,13 +88,13 @@ impl ChunkLimits {
 ///
 /// # Errors
 /// `SerializationFailure` if the counts differ, which means that the transaction has lost its locks.
-pub(super) fn check_affected_rows(table: &Table, touched: u64, rows: usize) -> Result<()> {
-    if touched == rows as u64 {
+pub(super) fn check_affected_rows(table: &Table, affected: u64, rows: usize) -> Result<()> {
+    if affected == rows as u64 {
         return Ok(());
     }
     Err(Error::new(
         ErrorKind::SerializationFailure,
-        format!("expected to write {rows} rows of table \"{}\", but found {touched}", table.name),
+        format!("expected to write {rows} rows of table \"{}\", but found {affected}", table.name),
     )
     .hint("Retry the transaction.")
     .table(&table.name))

@@ -64,10 +64,10 @@ pub(super) fn zero_column_batches(
     rows: usize,
     size: usize,
 ) -> impl Iterator<Item = Result<RecordBatch>> {
-    let mut left = rows;
+    let mut remaining = rows;
     std::iter::from_fn(move || {
-        let rows = left.min(size);
-        left -= rows;
+        let rows = remaining.min(size);
+        remaining -= rows;
         (rows > 0).then(|| batch_from_columns(schema.clone(), vec![], rows))
     })
 }
@@ -91,7 +91,7 @@ pub(super) enum ColumnBuilder {
     Bytea(BinaryBuilder),
     Date(PrimitiveBuilder<Date32Type>),
     Time(PrimitiveBuilder<Time64MicrosecondType>),
-    Instant(PrimitiveBuilder<TimestampMicrosecondType>),
+    Timestamp(PrimitiveBuilder<TimestampMicrosecondType>),
     Interval(IntervalMonthDayNanoBuilder),
     Array { item: Box<ColumnBuilder>, ty: DataType, lengths: Vec<usize>, nulls: NullBufferBuilder },
 }
@@ -121,7 +121,7 @@ impl ColumnBuilder {
             SqlType::Bytea => ColumnBuilder::Bytea(BinaryBuilder::new()),
             SqlType::Date => ColumnBuilder::Date(primitive(ty)),
             SqlType::Time(_) => ColumnBuilder::Time(primitive(ty)),
-            SqlType::Timestamp(_) | SqlType::TimestampTz(_) => ColumnBuilder::Instant(primitive(ty)),
+            SqlType::Timestamp(_) | SqlType::TimestampTz(_) => ColumnBuilder::Timestamp(primitive(ty)),
             SqlType::Array(item) => ColumnBuilder::Array {
                 item: Box::new(ColumnBuilder::new(item)),
                 ty: item.arrow(),
@@ -157,7 +157,7 @@ impl ColumnBuilder {
             (ColumnBuilder::Bytea(b), Value::Bytea(v)) => b.append_value(v),
             (ColumnBuilder::Date(b), Value::Date(v)) => b.append_value(*v),
             (ColumnBuilder::Time(b), Value::Time(v)) => b.append_value(*v),
-            (ColumnBuilder::Instant(b), Value::Timestamp(v) | Value::TimestampTz(v)) => b.append_value(*v),
+            (ColumnBuilder::Timestamp(b), Value::Timestamp(v) | Value::TimestampTz(v)) => b.append_value(*v),
             (_, value) => {
                 return Err(Error::internal(format!("value {value:?} does not match the type of its column")));
             }
@@ -178,7 +178,7 @@ impl ColumnBuilder {
             ColumnBuilder::Bytea(b) => b.append_null(),
             ColumnBuilder::Date(b) => b.append_null(),
             ColumnBuilder::Time(b) => b.append_null(),
-            ColumnBuilder::Instant(b) => b.append_null(),
+            ColumnBuilder::Timestamp(b) => b.append_null(),
             ColumnBuilder::Interval(b) => b.append_null(),
             ColumnBuilder::Array { lengths, nulls, .. } => {
                 nulls.append(false);
@@ -201,7 +201,7 @@ impl ColumnBuilder {
             ColumnBuilder::Bytea(mut b) => Arc::new(b.finish()),
             ColumnBuilder::Date(mut b) => Arc::new(b.finish()),
             ColumnBuilder::Time(mut b) => Arc::new(b.finish()),
-            ColumnBuilder::Instant(mut b) => Arc::new(b.finish()),
+            ColumnBuilder::Timestamp(mut b) => Arc::new(b.finish()),
             ColumnBuilder::Interval(mut b) => Arc::new(b.finish()),
             ColumnBuilder::Array { item, ty, lengths, mut nulls } => Arc::new(ListArray::new(
                 Arc::new(Field::new("item", ty, true)),

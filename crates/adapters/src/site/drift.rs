@@ -34,9 +34,9 @@ pub(super) fn extra_column(name: &str) -> Drift {
 }
 
 /// Reports a column of the wrong type.
-pub(super) fn type_mismatch(column: &Column, shown: &str) -> Drift {
+pub(super) fn type_mismatch(column: &Column, actual_type: &str) -> Drift {
     let Column { name, ty, .. } = column;
-    let detail = format!("Its column \"{name}\" is of type {shown} instead of {ty}.");
+    let detail = format!("Its column \"{name}\" is of type {actual_type} instead of {ty}.");
     Drift { object: name.clone(), detail, readable: false }
 }
 
@@ -57,17 +57,17 @@ pub(super) fn comparison_mismatch(is_key: bool, name: &str, problem: &str) -> Dr
 /// `site_indexes` lists the site's indexes, each as a uniqueness flag and the site's names for its columns.
 pub(super) fn missing_indexes(
     table: &Table,
-    all: bool,
-    found: &[(bool, Vec<String>)],
+    include_non_unique: bool,
+    site_indexes: &[(bool, Vec<String>)],
     site_name: impl Fn(&Column) -> String,
 ) -> Result<Vec<Drift>> {
     let mut missing = vec![];
-    let names = |order: &[usize], name: &dyn Fn(&Column) -> String| -> Vec<String> {
-        order.iter().map(|at| name(&table.columns[*at])).collect()
+    let names = |positions: &[usize], name: &dyn Fn(&Column) -> String| -> Vec<String> {
+        positions.iter().map(|position| name(&table.columns[*position])).collect()
     };
-    let mut require_index = |is_unique: bool, order: Vec<usize>| {
-        let site_columns = names(&order, &site_name);
-        let exists = found.iter().any(|(unique, columns)| match is_unique {
+    let mut require_index = |is_unique: bool, positions: Vec<usize>| {
+        let site_columns = names(&positions, &site_name);
+        let exists = site_indexes.iter().any(|(unique, columns)| match is_unique {
             // Column order does not matter for uniqueness.
             true => {
                 *unique && columns.len() == site_columns.len() && site_columns.iter().all(|name| columns.contains(name))
@@ -75,7 +75,7 @@ pub(super) fn missing_indexes(
             false => *columns == site_columns,
         });
         if !exists {
-            let columns = names(&order, &|column: &Column| column.name.clone()).join(", ");
+            let columns = names(&positions, &|column: &Column| column.name.clone()).join(", ");
             let kind = if is_unique { "unique index" } else { "index" };
             let detail = format!("It has no {kind} on ({columns}).");
             missing.push(Drift { object: format!("({columns})"), detail, readable: true });
@@ -83,10 +83,10 @@ pub(super) fn missing_indexes(
     };
     // A hidden key also needs a unique index.
     let key = table.has_hidden_key().then(|| table.key_positions());
-    for order in index_columns::unique(table)?.into_iter().map(|(_, order)| order).chain(key) {
-        require_index(true, order);
+    for positions in index_columns::unique_indexes(table)?.into_iter().map(|(_, positions)| positions).chain(key) {
+        require_index(true, positions);
     }
-    for index in table.indexes.iter().filter(|index| all && !index.unique) {
+    for index in table.indexes.iter().filter(|index| include_non_unique && !index.unique) {
         require_index(false, index_columns::positions(table, Some(index.id))?);
     }
     Ok(missing)

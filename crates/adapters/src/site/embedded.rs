@@ -21,7 +21,7 @@ use atoll_ports::site::{
     ParticipantId, PreparedBranch, PreparedName, Replica, RowChange, ScanRequest, Site,
 };
 use atoll_storage::kv;
-use atoll_storage::rows::{Change, ColumnCache, Locked, ScanPlan, TableCodec, WriteContext};
+use atoll_storage::rows::{Change, ColumnCache, RowLockResult, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{Space, Store, Txn, TxnOptions};
 use futures::StreamExt as _;
 use futures::stream;
@@ -41,7 +41,7 @@ pub struct EmbeddedEngine {
     store: Arc<Store>,
     participant: ParticipantId,
     meta: Arc<Space>,
-    columns: Arc<ColumnCache>,
+    column_cache: Arc<ColumnCache>,
     spaces: RwLock<HashMap<SiteId, Arc<Space>>>,
     /// The codec of the latest version seen of each table. There is one entry for each table, so the catalog bounds the
     /// size.
@@ -65,7 +65,7 @@ impl EmbeddedEngine {
             store,
             participant,
             meta,
-            columns: ColumnCache::new(column_cache),
+            column_cache: ColumnCache::new(column_cache),
             spaces: RwLock::default(),
             codecs: RwLock::default(),
             is_offline: AtomicBool::new(false),
@@ -141,9 +141,9 @@ impl EmbeddedEngine {
         Arc::new(EmbeddedBranch {
             engine: self.clone(),
             txn,
-            wait: kv::LockWait::Timeout(options.lock_timeout),
+            lock_wait: kv::LockWait::Timeout(options.lock_timeout),
             meta_failure: Mutex::default(),
-            failed: AtomicBool::new(false),
+            has_failed: AtomicBool::new(false),
         })
     }
 
@@ -214,7 +214,7 @@ impl Site for EmbeddedSite {
         // Report empty statistics if the key space cannot be opened. Reading from the site will report the error.
         let Ok(space) = self.engine.space(self.id) else { return FragmentStatistics::default() };
         let size = self.engine.store.fragment_size(&space, fragment.0);
-        FragmentStatistics { rows: size.rows, bytes: size.bytes, modifications: size.modifications }
+        FragmentStatistics { rows: size.rows, bytes: size.bytes, change_version: size.last_commit }
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
@@ -232,13 +232,15 @@ impl Site for EmbeddedSite {
         self.engine.check_online()?;
         let prepared = self.engine.store.prepared().into_iter();
         prepared
-            .map(|(name, since)| Ok(PreparedBranch { name: PreparedName::new(&*name)?, since: since.try_into().ok() }))
+            .map(|(name, since)| {
+                Ok(PreparedBranch { name: PreparedName::new(&*name)?, prepared_at: since.try_into().ok() })
+            })
             .collect()
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
-        let found = self.engine.store.finish(name.as_str(), commit, self.epoch).await?;
-        Ok(if found { FinishOutcome::Now } else { FinishOutcome::Missing })
+        let was_prepared = self.engine.store.finish(name.as_str(), commit, self.epoch).await?;
+        Ok(if was_prepared { FinishOutcome::Resolved } else { FinishOutcome::Missing })
     }
 }
 
@@ -246,11 +248,11 @@ impl Site for EmbeddedSite {
 struct EmbeddedBranch {
     engine: Arc<EmbeddedEngine>,
     txn: Txn,
-    wait: kv::LockWait,
+    lock_wait: kv::LockWait,
     /// The first error from writing node metadata. If it is set, the branch must not commit.
     meta_failure: Mutex<Option<Error>>,
     /// True if a call failed and may have written only some of its rows.
-    failed: AtomicBool,
+    has_failed: AtomicBool,
 }
 
 impl EmbeddedBranch {
@@ -259,7 +261,7 @@ impl EmbeddedBranch {
     }
 
     /// Like `space_and_codec`, but also checks that the replica is not stale in the transaction's snapshot.
-    fn readable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
+    fn space_and_codec_for_read(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
         self.engine
             .possibly_stale_replica(replica)?
             .map_or(Ok(()), |replica_store| replica_store.check_snapshot_trusted(&self.txn))?;
@@ -267,14 +269,14 @@ impl EmbeddedBranch {
     }
 
     /// Like `space_and_codec`, but also checks that the replica is not stale now, as locking the latest rows requires.
-    fn lockable(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
+    fn space_and_codec_for_lock(&self, replica: &Replica) -> Result<(Arc<Space>, Arc<TableCodec>)> {
         self.engine
             .possibly_stale_replica(replica)?
             .map_or(Ok(()), |replica_store| replica_store.check_trusted(&self.txn))?;
         self.space_and_codec(replica)
     }
 
-    async fn write(&self, at: &Replica, changes: Vec<RowChange>, request: Option<&str>) -> Result<()> {
+    async fn write(&self, replica: &Replica, changes: Vec<RowChange>, request: Option<&str>) -> Result<()> {
         let changes: Vec<Change> = changes
             .into_iter()
             .map(|change| match change {
@@ -283,11 +285,11 @@ impl EmbeddedBranch {
                 RowChange::Delete(row) => Change::Delete(row),
             })
             .collect();
-        let outcome = if at.table.leaderless().is_some() {
-            self.engine.leaderless_replica(at)?.write(&self.txn, self.wait, changes, request).await
+        let outcome = if replica.table.leaderless().is_some() {
+            self.engine.leaderless_replica(replica)?.write(&self.txn, self.lock_wait, changes, request).await
         } else {
-            let (space, codec) = self.space_and_codec(at)?;
-            codec.apply(self.fragment_context(&space, at, self.wait), &changes).await
+            let (space, codec) = self.space_and_codec(replica)?;
+            codec.apply(self.fragment_context(&space, replica, self.lock_wait), &changes).await
         };
         self.record_failure(outcome)
     }
@@ -295,7 +297,7 @@ impl EmbeddedBranch {
     /// Marks the branch as failed if `outcome` is an error. Only a rollback clears the mark.
     fn record_failure(&self, outcome: Result<()>) -> Result<()> {
         if outcome.is_err() {
-            self.failed.store(true, Ordering::Relaxed);
+            self.has_failed.store(true, Ordering::Relaxed);
         }
         outcome
     }
@@ -304,7 +306,7 @@ impl EmbeddedBranch {
     fn rollback_if_failed(&self) -> Result<()> {
         let failed =
             || Error::new(ErrorKind::InFailedTransaction, "transaction was rolled back because of an earlier error");
-        let failure = self.meta_failure.lock().take().or_else(|| self.failed.load(Ordering::Relaxed).then(failed));
+        let failure = self.meta_failure.lock().take().or_else(|| self.has_failed.load(Ordering::Relaxed).then(failed));
         failure.map_or(Ok(()), |error| {
             self.txn.rollback();
             Err(error)
@@ -321,7 +323,7 @@ impl EmbeddedBranch {
     }
 }
 
-fn mode(mode: LockMode) -> kv::LockMode {
+fn to_store_lock_mode(mode: LockMode) -> kv::LockMode {
     match mode {
         LockMode::Shared => kv::LockMode::Shared,
         LockMode::Exclusive => kv::LockMode::Exclusive,
@@ -343,16 +345,16 @@ impl Branch for EmbeddedBranch {
         Ok(())
     }
 
-    async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
-        if at.fragment == RESTORE_COUNT {
+    async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        if replica.fragment == RESTORE_COUNT {
             return Ok(self.engine.restore_count(&self.txn)?.map(|count| vec![Value::Int8(count)]));
         }
-        let (space, codec) = self.readable(at)?;
-        codec.get(&self.txn, &space, at.fragment.0, key)
+        let (space, codec) = self.space_and_codec_for_read(replica)?;
+        codec.get(&self.txn, &space, replica.fragment.0, key)
     }
 
-    fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        let (space, codec) = self.readable(at)?;
+    fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
+        let (space, codec) = self.space_and_codec_for_read(replica)?;
         let plan = ScanPlan {
             columns: request.columns,
             index: request.index.map_or(0, |IndexId(id)| id),
@@ -362,68 +364,84 @@ impl Branch for EmbeddedBranch {
             limit: request.limit,
             batch_size: request.batch_size,
         };
-        let batches =
-            codec.scan_cached(&self.txn, &self.engine.store, &space, at.fragment.0, &plan, &self.engine.columns)?;
+        let batches = codec.scan_cached(
+            &self.txn,
+            &self.engine.store,
+            &space,
+            replica.fragment.0,
+            &plan,
+            &self.engine.column_cache,
+        )?;
         Ok(stream::iter(batches).boxed())
     }
 
     async fn lock(
         &self,
-        at: &Replica,
+        replica: &Replica,
         keys: &[Vec<Value>],
-        strength: LockMode,
+        lock_mode: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
-        let (space, codec) = self.lockable(at)?;
-        let lock_wait = if wait == LockWait::Wait { self.wait } else { kv::LockWait::Never };
-        let found = codec.lock_rows(self.fragment_context(&space, at, lock_wait), keys, mode(strength)).await?;
-        if wait == LockWait::NoWait && found.iter().any(|row| !row.locked) {
+        let (space, codec) = self.space_and_codec_for_lock(replica)?;
+        let lock_wait = if wait == LockWait::Wait { self.lock_wait } else { kv::LockWait::Never };
+        let rows = codec
+            .lock_rows(self.fragment_context(&space, replica, lock_wait), keys, to_store_lock_mode(lock_mode))
+            .await?;
+        if wait == LockWait::NoWait && rows.iter().any(|row| !row.locked) {
             return Err(codec.lock_not_available());
         }
-        Ok(found.into_iter().map(|Locked { locked, row, changed }| LockedRow { locked, row, changed }).collect())
+        Ok(rows.into_iter().map(|RowLockResult { locked, row, changed }| LockedRow { locked, row, changed }).collect())
     }
 
     async fn find_unique(
         &self,
-        at: &Replica,
+        replica: &Replica,
         index: Option<IndexId>,
         values: &[Value],
-        strength: LockMode,
+        lock_mode: LockMode,
     ) -> Result<Option<Row>> {
-        let (space, codec) = self.lockable(at)?;
+        let (space, codec) = self.space_and_codec_for_lock(replica)?;
         let index = index.map_or(0, |IndexId(id)| id);
-        codec.find_unique(self.fragment_context(&space, at, self.wait), index, values, mode(strength)).await
+        codec
+            .find_unique(
+                self.fragment_context(&space, replica, self.lock_wait),
+                index,
+                values,
+                to_store_lock_mode(lock_mode),
+            )
+            .await
     }
 
-    async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()> {
-        self.write(at, changes, None).await
+    async fn apply(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+        self.write(replica, changes, None).await
     }
 
-    async fn apply_once(&self, at: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
-        self.write(at, changes, Some(request)).await
+    async fn apply_once(&self, replica: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
+        self.write(replica, changes, Some(request)).await
     }
 
-    async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()> {
-        let (space, codec) = self.space_and_codec(at)?;
-        self.record_failure(codec.build_index(self.fragment_context(&space, at, self.wait), index.0))
+    async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
+        let (space, codec) = self.space_and_codec(replica)?;
+        self.record_failure(codec.build_index(self.fragment_context(&space, replica, self.lock_wait), index.0))
     }
 
-    async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
-        if let Some(before) = before.filter(|_| at.table.leaderless().is_some()) {
-            return self
-                .record_failure(self.engine.leaderless_replica(at)?.redefine(&self.txn, self.wait, before).await);
+    async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
+        if let Some(before) = before.filter(|_| replica.table.leaderless().is_some()) {
+            return self.record_failure(
+                self.engine.leaderless_replica(replica)?.record_schema_change(&self.txn, self.lock_wait, before).await,
+            );
         }
-        if let Some(replica_store) = self.engine.possibly_stale_replica(at)? {
-            return self.record_failure(replica_store.create(&self.txn, self.wait).await);
+        if let Some(replica_store) = self.engine.possibly_stale_replica(replica)? {
+            return self.record_failure(replica_store.create(&self.txn, self.lock_wait).await);
         }
         // Nothing to do: each stored row records its own columns, and a fragment's key space need not be created.
         Ok(())
     }
 
-    async fn version(&self, at: &Replica) -> Result<Option<u64>> {
+    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
         // The version must be read after the snapshot was taken.
-        let space = self.engine.space(at.site)?;
-        let version = self.engine.store.fragment_version(&space, at.fragment.0);
+        let space = self.engine.space(replica.site)?;
+        let version = self.engine.store.fragment_version(&space, replica.fragment.0);
         Ok((version <= self.txn.snapshot()).then_some(version))
     }
 
@@ -445,7 +463,7 @@ impl Branch for EmbeddedBranch {
 
     fn rollback_to(&self, savepoint: u64) {
         self.txn.rollback_to(savepoint);
-        self.failed.store(false, Ordering::Relaxed);
+        self.has_failed.store(false, Ordering::Relaxed);
     }
 
     fn has_writes(&self) -> bool {
@@ -489,8 +507,8 @@ impl Meta for EmbeddedBranch {
 
     fn list(&self, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let entries = self.txn.scan(&self.engine.meta, Bound::Included(prefix), Bound::Unbounded, false);
-        let all = entries.map(|entry| entry.map(|(key, stored)| (key.to_vec(), stored.payload().to_vec())));
-        all.take_while(|entry| entry.as_ref().map_or(true, |(key, _)| key.starts_with(prefix))).collect()
+        let pairs = entries.map(|entry| entry.map(|(key, stored)| (key.to_vec(), stored.payload().to_vec())));
+        pairs.take_while(|entry| entry.as_ref().map_or(true, |(key, _)| key.starts_with(prefix))).collect()
     }
 
     fn require_durable(&self) {

@@ -33,14 +33,15 @@ impl Limits {
     /// # Errors
     /// `InvalidParameterValue`, naming the invalid option.
     pub(super) fn from_options(options: &BTreeMap<String, String>, connect_timeout: Option<Duration>) -> Result<Self> {
-        let time = |name: &str, default: Duration| options.get(name).map_or(Ok(default), |text| duration(name, text));
+        let duration_option =
+            |name: &str, default: Duration| options.get(name).map_or(Ok(default), |text| parse_duration(name, text));
         Ok(Limits {
             pool_size: pool_size(options.get("pool_size"))?,
-            pool_timeout: time("pool_timeout", Duration::from_secs(30))?,
-            connect_timeout: time("connect_timeout", connect_timeout.unwrap_or(Duration::from_secs(5)))?,
-            idle_check: time("idle_check", Duration::from_secs(30))?,
-            busy_check: time("busy_check", Duration::from_secs(10))?,
-            max_lifetime: time("max_lifetime", Duration::from_secs(30 * 60))?,
+            pool_timeout: duration_option("pool_timeout", Duration::from_secs(30))?,
+            connect_timeout: duration_option("connect_timeout", connect_timeout.unwrap_or(Duration::from_secs(5)))?,
+            idle_check: duration_option("idle_check", Duration::from_secs(30))?,
+            busy_check: duration_option("busy_check", Duration::from_secs(10))?,
+            max_lifetime: duration_option("max_lifetime", Duration::from_secs(30 * 60))?,
         })
     }
 
@@ -51,7 +52,7 @@ impl Limits {
 }
 
 /// Returns the error for an invalid option.
-pub(super) fn invalid(message: String) -> Error {
+pub(super) fn invalid_option(message: String) -> Error {
     Error::new(ErrorKind::InvalidParameterValue, message)
 }
 
@@ -59,21 +60,21 @@ fn pool_size(text: Option<&String>) -> Result<usize> {
     let Some(text) = text else { return Ok(10) };
     match text.parse() {
         Ok(size @ 1..=1000) => Ok(size),
-        _ => Err(invalid("site option \"pool_size\" must be between 1 and 1000".into())),
+        _ => Err(invalid_option("site option \"pool_size\" must be between 1 and 1000".into())),
     }
 }
 
 /// Parses a positive number with the unit `ms`, `s` or `min`. The default unit is seconds.
-fn duration(name: &str, text: &str) -> Result<Duration> {
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let unit = match text[split..].trim() {
+fn parse_duration(name: &str, text: &str) -> Result<Duration> {
+    let unit_offset = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let unit_millis = match text[unit_offset..].trim() {
         "ms" => 1,
         "" | "s" => 1000,
         "min" => 60_000,
         _ => 0,
     };
-    match text[..split].parse::<u32>() {
-        Ok(n) if n > 0 && unit > 0 => Ok(Duration::from_millis(u64::from(n) * unit)),
-        _ => Err(invalid(format!("site option \"{name}\" must be a duration such as 500ms, 5s or 10min"))),
+    match text[..unit_offset].parse::<u32>() {
+        Ok(n) if n > 0 && unit_millis > 0 => Ok(Duration::from_millis(u64::from(n) * unit_millis)),
+        _ => Err(invalid_option(format!("site option \"{name}\" must be a duration such as 500ms, 5s or 10min"))),
     }
 }

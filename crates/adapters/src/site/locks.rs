@@ -16,7 +16,7 @@ const MAX_VALUE_LOCKS: usize = 256;
 /// Tracks the value locks and index locks of a transaction.
 #[derive(Default)]
 pub(super) struct ValueLocks {
-    values: AtomicUsize,
+    value_count: AtomicUsize,
     index_locks: Mutex<IndexLocks>,
 }
 
@@ -29,13 +29,13 @@ struct IndexLocks {
 
 impl ValueLocks {
     /// Adds `count` value locks to the total. Returns true if the total exceeds the limit.
-    pub(super) fn add_and_check_limit(&self, more: usize) -> bool {
-        self.values.fetch_add(more, Ordering::Relaxed) + more > MAX_VALUE_LOCKS
+    pub(super) fn add_and_check_limit(&self, count: usize) -> bool {
+        self.value_count.fetch_add(count, Ordering::Relaxed) + count > MAX_VALUE_LOCKS
     }
 
     /// Returns true if `count` more value locks would exceed the limit. They are added to the total only in that case.
-    pub(super) fn exceeds_limit_with(&self, more: usize) -> bool {
-        self.values.load(Ordering::Relaxed) + more > MAX_VALUE_LOCKS && self.add_and_check_limit(more)
+    pub(super) fn exceeds_limit_with(&self, count: usize) -> bool {
+        self.value_count.load(Ordering::Relaxed) + count > MAX_VALUE_LOCKS && self.add_and_check_limit(count)
     }
 
     /// Calls `lock` to lock an index, unless a sufficient lock is already held. The lock is exclusive if `is_exclusive`
@@ -44,20 +44,21 @@ impl ValueLocks {
     /// Returns true if the index is locked exclusively, in which case no value locks are needed.
     pub(super) async fn lock_index<F: Future<Output = Result<()>>>(
         &self,
-        order: u64,
-        many: bool,
+        index_lock_id: u64,
+        is_exclusive: bool,
         lock: impl FnOnce(LockMode) -> F,
     ) -> Result<bool> {
         let is_held = {
             let index_locks = self.index_locks.lock();
-            index_locks.exclusive.contains(&order) || (!many && index_locks.shared.contains(&order))
+            index_locks.exclusive.contains(&index_lock_id)
+                || (!is_exclusive && index_locks.shared.contains(&index_lock_id))
         };
         if !is_held {
-            lock(if many { LockMode::Exclusive } else { LockMode::Shared }).await?;
+            lock(if is_exclusive { LockMode::Exclusive } else { LockMode::Shared }).await?;
             let IndexLocks { shared, exclusive } = &mut *self.index_locks.lock();
-            if many { exclusive } else { shared }.insert(order);
+            if is_exclusive { exclusive } else { shared }.insert(index_lock_id);
         }
-        Ok(self.index_locks.lock().exclusive.contains(&order))
+        Ok(self.index_locks.lock().exclusive.contains(&index_lock_id))
     }
 
     /// Clears the record of index locks after a rollback to a savepoint, because the server may have released any of
@@ -68,22 +69,22 @@ impl ValueLocks {
 }
 
 /// Returns each row's values for the columns of an index. Skips rows with a NULL, which cannot conflict.
-pub(super) fn non_null_index_values(rows: &[&Row], order: &[usize]) -> impl Iterator<Item = Vec<Value>> {
-    let values = rows.iter().map(|row| order.iter().map(|at| row[*at].clone()).collect::<Vec<_>>());
+pub(super) fn non_null_index_values(rows: &[&Row], positions: &[usize]) -> impl Iterator<Item = Vec<Value>> {
+    let values = rows.iter().map(|row| positions.iter().map(|position| row[*position].clone()).collect::<Vec<_>>());
     values.filter(|values| !values.iter().any(Value::is_null))
 }
 
 /// Checks that each key has as many columns as the table's key.
 pub(super) fn check_keys(table: &Table, keys: &[Vec<Value>]) -> Result<()> {
     match keys.iter().find(|key| key.len() != table.key.len()) {
-        Some(wrong) => Err(Error::internal(format!("invalid key {wrong:?} for table \"{}\"", table.name))),
+        Some(invalid_key) => Err(Error::internal(format!("invalid key {invalid_key:?} for table \"{}\"", table.name))),
         None => Ok(()),
     }
 }
 
 /// Returns true if a lookup of these index values can match a row, that is, if none is NULL.
-pub(super) fn can_be_found(table: &Table, order: &[usize], values: &[Value]) -> Result<bool> {
-    if order.len() != values.len() {
+pub(super) fn can_match_row(table: &Table, positions: &[usize], values: &[Value]) -> Result<bool> {
+    if positions.len() != values.len() {
         return Err(Error::internal(format!(
             "values {values:?} do not match the columns of an index on table \"{}\"",
             table.name
@@ -94,7 +95,7 @@ pub(super) fn can_be_found(table: &Table, order: &[usize], values: &[Value]) -> 
 
 /// Rewrites a `NOWAIT` failure to name the Atoll table. PostgreSQL names the site's table, and MySQL reports a lock
 /// wait timeout.
-pub(super) fn not_available(error: Error, table: &Table, wait: LockWait) -> Error {
+pub(super) fn convert_nowait_error(error: Error, table: &Table, wait: LockWait) -> Error {
     if wait != LockWait::NoWait || error.kind() != ErrorKind::LockTimeout {
         return error;
     }

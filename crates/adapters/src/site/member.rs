@@ -45,10 +45,11 @@ fn check_requirements(summary: &str, unmet: &[UnmetRequirement]) -> Result<()> {
     if unmet.is_empty() {
         return Ok(());
     }
-    let all = |part: fn(&UnmetRequirement) -> Option<&str>, between: &str| {
-        unmet.iter().filter_map(part).collect::<Vec<_>>().join(between)
+    let join_parts = |part: fn(&UnmetRequirement) -> Option<&str>, separator: &str| {
+        unmet.iter().filter_map(part).collect::<Vec<_>>().join(separator)
     };
-    let (statements, settings) = (all(|f| f.statements.as_deref(), "; "), all(|f| f.setting.as_deref(), ", "));
+    let (statements, settings) =
+        (join_parts(|f| f.statements.as_deref(), "; "), join_parts(|f| f.setting.as_deref(), ", "));
     let mut hint = vec![];
     if !statements.is_empty() {
         hint.push(format!("Run at that server: {statements};"));
@@ -56,6 +57,6 @@ fn check_requirements(summary: &str, unmet: &[UnmetRequirement]) -> Result<()> {
     if !settings.is_empty() {
         hint.push(format!("Configure the server to start with {settings}."));
     }
-    let message = format!("{summary}: {}", all(|f| Some(&f.description), "; "));
+    let message = format!("{summary}: {}", join_parts(|f| Some(&f.description), "; "));
     Err(Error::new(ErrorKind::NotInPrerequisiteState, message).hint(hint.join("\n")))
 }

@@ -24,7 +24,7 @@ mod branch;
 mod changes;
 mod clock;
 mod columns;
-mod definitions;
+mod ddl_checks;
 mod drift;
 pub mod embedded;
 mod index_columns;
@@ -68,7 +68,7 @@ pub fn open(engine: &Arc<embedded::EmbeddedEngine>, site: &Definition) -> Result
 pub fn check_tls_files(site: &Definition) -> Result<()> {
     let Some(url) = site.options.get("url") else { return Ok(()) };
     let encryption = tls::Options::take(url).and_then(|(options, _)| options.client_config());
-    encryption.map(|_| ()).map_err(|why| limits::invalid(format!("site option \"url\": {why}")))
+    encryption.map(|_| ()).map_err(|reason| limits::invalid_option(format!("site option \"url\": {reason}")))
 }
 
 /// Opens an external database as a site. In a cluster, `owner` identifies the node incarnation that owns the

@@ -7,7 +7,7 @@
 
 use super::limits::Limits;
 use super::name::SiteName;
-use crate::per_event_loop::event_loop;
+use crate::per_event_loop::current_event_loop;
 use atoll_model::{Error, ErrorKind, Result};
 use deadpool::Runtime;
 use deadpool::managed::{self, Metrics, PoolError, QueueMode, RecycleError, RecycleResult, TimeoutType, Timeouts};
@@ -46,24 +46,26 @@ pub(super) struct PooledConnection<T> {
     /// The event loop with the majority of recent uses, if there is one. Together with `majority_margin`, this
     /// implements the Boyer-Moore majority vote.
     majority_loop: Option<ThreadId>,
-    lead: u32,
+    majority_margin: u32,
 }
 
 impl<T> PooledConnection<T> {
     /// Records a use on the given event loop.
     fn record_use(&mut self, current_loop: Option<ThreadId>) {
         if current_loop == self.majority_loop {
-            self.lead = (self.lead + 1).min(MIGRATION_THRESHOLD);
-        } else if self.lead == 0 {
-            (self.majority_loop, self.lead) = (current_loop, 1);
+            self.majority_margin = (self.majority_margin + 1).min(MIGRATION_THRESHOLD);
+        } else if self.majority_margin == 0 {
+            (self.majority_loop, self.majority_margin) = (current_loop, 1);
         } else {
-            self.lead -= 1;
+            self.majority_margin -= 1;
         }
     }
 
     /// Returns true if the connection should be replaced by one on the given event loop.
     fn should_migrate_to(&self, current_loop: Option<ThreadId>) -> bool {
-        self.home_loop != current_loop && self.majority_loop == current_loop && self.lead == MIGRATION_THRESHOLD
+        self.home_loop != current_loop
+            && self.majority_loop == current_loop
+            && self.majority_margin == MIGRATION_THRESHOLD
     }
 }
 
@@ -105,7 +107,7 @@ pub(super) struct Pool<C: Connector> {
     limits: Limits,
     site: SiteName,
     /// The connection error, while the site is down.
-    down: Mutex<Option<Error>>,
+    down_error: Mutex<Option<Error>>,
     /// The time of the last successful liveness probe. Locked during a probe.
     last_probe: tokio::sync::Mutex<Option<Instant>>,
     this: Weak<Pool<C>>,
@@ -127,16 +129,8 @@ impl<C: Connector> Pool<C> {
                 .runtime(Runtime::Tokio1)
                 .build()
                 .expect("the runtime that pool timeouts require is set");
-        let (down, probe_state) = (Mutex::default(), tokio::sync::Mutex::default());
-        Arc::new_cyclic(|this| Pool {
-            inner,
-            connector,
-            limits,
-            site,
-            down,
-            last_probe: probe_state,
-            this: this.clone(),
-        })
+        let (down_error, last_probe) = (Mutex::default(), tokio::sync::Mutex::default());
+        Arc::new_cyclic(|this| Pool { inner, connector, limits, site, down_error, last_probe, this: this.clone() })
     }
 
     /// Returns the site's name.
@@ -151,7 +145,7 @@ impl<C: Connector> Pool<C> {
     /// `SiteUnavailable` if the site is down. `TooManyConnections` if no connection became free in time or the server
     /// has reached its limit.
     pub(super) async fn get(&self) -> Result<Lease<C>> {
-        let current_loop = event_loop();
+        let current_loop = current_event_loop();
         let mut lease = self.get_local(current_loop).await?;
         lease.record_use(current_loop);
         Ok(lease)
@@ -162,22 +156,22 @@ impl<C: Connector> Pool<C> {
         if first.home_loop == current_loop {
             return Ok(first);
         }
-        let mut others = vec![first];
+        let mut skipped = vec![first];
         // Consider only idle connections; do not open new ones for this.
-        while others.len() < MAX_SKIPPED
+        while skipped.len() < MAX_SKIPPED
             && self.inner.status().available > 0
             && let Some(next) = self.try_get().await
         {
             if next.home_loop == current_loop {
                 return Ok(next);
             }
-            others.push(next);
+            skipped.push(next);
         }
-        Ok(others.swap_remove(0))
+        Ok(skipped.swap_remove(0))
     }
 
     async fn get_any(&self) -> Result<Lease<C>> {
-        if let Some(error) = self.down.lock().clone() {
+        if let Some(error) = self.down_error.lock().clone() {
             return Err(error);
         }
         let site = &self.site;
@@ -189,8 +183,8 @@ impl<C: Connector> Pool<C> {
             )
             .hint("Increase the site's pool_size, or end idle transactions.")),
             Err(PoolError::Backend(error)) if error.kind() == ErrorKind::TooManyConnections => Err(error),
-            Err(PoolError::Backend(error)) => Err(self.trip(error)),
-            Err(PoolError::Timeout(_)) => Err(self.trip(self.timeout_error(self.limits.connect_timeout))),
+            Err(PoolError::Backend(error)) => Err(self.mark_down(error)),
+            Err(PoolError::Timeout(_)) => Err(self.mark_down(self.timeout_error(self.limits.connect_timeout))),
             Err(other) => Err(Error::internal(format!("could not get a connection to site \"{}\": {other}", site.0))),
         }
     }
@@ -203,12 +197,12 @@ impl<C: Connector> Pool<C> {
 
     /// Returns true if the site is known to be down.
     pub(super) fn is_down(&self) -> bool {
-        self.down.lock().is_some()
+        self.down_error.lock().is_some()
     }
 
     /// Returns the connection error if the site is down.
-    pub(super) fn down(&self) -> Option<Error> {
-        self.down.lock().clone()
+    pub(super) fn down_error(&self) -> Option<Error> {
+        self.down_error.lock().clone()
     }
 
     /// Runs a short control request with a timeout, so that a hung server does not block the caller.
@@ -216,8 +210,8 @@ impl<C: Connector> Pool<C> {
     /// # Errors
     /// `SiteUnavailable` after [`CONTROL_TIMEOUT`], or the request's own error.
     pub(super) async fn with_control_timeout<T>(&self, response: impl Future<Output = Result<T>>) -> Result<T> {
-        let waited = tokio::time::timeout(CONTROL_TIMEOUT, response).await;
-        waited.unwrap_or_else(|_| Err(self.trip(self.timeout_error(CONTROL_TIMEOUT))))
+        let result = tokio::time::timeout(CONTROL_TIMEOUT, response).await;
+        result.unwrap_or_else(|_| Err(self.mark_down(self.timeout_error(CONTROL_TIMEOUT))))
     }
 
     /// Waits for a statement without a timeout, and periodically probes whether the site is alive.
@@ -227,7 +221,7 @@ impl<C: Connector> Pool<C> {
     pub(super) async fn with_liveness_probe<T>(&self, response: impl Future<Output = T>) -> Result<T> {
         let mut response = pin!(response);
         loop {
-            let found = async {
+            let delayed_probe = async {
                 tokio::time::sleep(self.limits.busy_check).await;
                 // Boxed, like the calls below, so that this large and rarely used future does not enlarge every
                 // statement's future.
@@ -236,37 +230,37 @@ impl<C: Connector> Pool<C> {
             tokio::select! {
                 biased;
                 response = &mut response => return Ok(response),
-                probe_state = found => probe_state?,
+                probe_result = delayed_probe => probe_result?,
             }
         }
     }
 
     /// Checks that the site accepts a new connection. Concurrent callers share one probe.
     async fn probe(&self) -> Result<()> {
-        let mut probe_state = self.last_probe.lock().await;
-        if probe_state.is_some_and(|at| at.elapsed() < self.limits.busy_check) {
+        let mut last_probe = self.last_probe.lock().await;
+        if last_probe.is_some_and(|time| time.elapsed() < self.limits.busy_check) {
             return Ok(());
         }
-        if let Some(error) = self.down.lock().clone() {
+        if let Some(error) = self.down_error.lock().clone() {
             return Err(error);
         }
         match tokio::time::timeout(self.limits.connect_timeout, self.connector.connect()).await {
-            Ok(Err(error)) if error.kind() != ErrorKind::TooManyConnections => Err(self.trip(error)),
+            Ok(Err(error)) if error.kind() != ErrorKind::TooManyConnections => Err(self.mark_down(error)),
             Ok(_) => {
-                *probe_state = Some(Instant::now());
+                *last_probe = Some(Instant::now());
                 Ok(())
             }
-            Err(_) => Err(self.trip(self.timeout_error(self.limits.connect_timeout))),
+            Err(_) => Err(self.mark_down(self.timeout_error(self.limits.connect_timeout))),
         }
     }
 
-    fn timeout_error(&self, waited: Duration) -> Error {
-        self.site.unavailable(format!("no response within {} ms", waited.as_millis()))
+    fn timeout_error(&self, timeout: Duration) -> Error {
+        self.site.unavailable(format!("no response within {} ms", timeout.as_millis()))
     }
 
     /// Returns a connection if one is available without waiting.
     pub(super) async fn try_get(&self) -> Option<Lease<C>> {
-        if self.down.lock().is_some() {
+        if self.down_error.lock().is_some() {
             return None;
         }
         let timeouts = Timeouts { wait: Some(Duration::ZERO), ..self.inner.timeouts() };
@@ -279,35 +273,35 @@ impl<C: Connector> Pool<C> {
     }
 
     /// Marks the site as down and starts reconnecting in the background.
-    fn trip(&self, error: Error) -> Error {
-        let mut down = self.down.lock();
-        if down.is_none() {
+    fn mark_down(&self, error: Error) -> Error {
+        let mut down_error = self.down_error.lock();
+        if down_error.is_none() {
             tracing::warn!(site = self.site.0, %error, "site is down");
-            *down = Some(error.clone());
-            tokio::spawn(retry(self.this.clone()));
+            *down_error = Some(error.clone());
+            tokio::spawn(reconnect(self.this.clone()));
         }
         error
     }
 }
 
 /// Reconnects with exponential backoff until the site is reachable.
-async fn retry<C: Connector>(pool: Weak<Pool<C>>) {
-    let mut pause = MIN_RETRY_DELAY;
+async fn reconnect<C: Connector>(pool: Weak<Pool<C>>) {
+    let mut delay = MIN_RETRY_DELAY;
     loop {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
         let Some(pool) = pool.upgrade() else { return };
         let connecting = tokio::time::timeout(pool.limits.connect_timeout, pool.connector.connect());
         match connecting.await {
             Ok(Ok(_)) => {
-                *pool.down.lock() = None;
+                *pool.down_error.lock() = None;
                 tracing::info!(site = pool.site.0, "site is available again");
                 return;
             }
             // The cause may have changed, so report the latest error.
-            Ok(Err(error)) => *pool.down.lock() = Some(error),
+            Ok(Err(error)) => *pool.down_error.lock() = Some(error),
             Err(_) => {}
         }
-        pause = (pause * 2).min(MAX_RETRY_DELAY);
+        delay = (delay * 2).min(MAX_RETRY_DELAY);
     }
 }
 
@@ -327,12 +321,12 @@ impl<C: Connector> managed::Manager for Manager<C> {
     type Error = Error;
 
     async fn create(&self) -> Result<PooledConnection<C::Connection>> {
-        let began = Instant::now();
+        let start = Instant::now();
         let connection = Box::pin(self.connector.connect()).await?;
-        let micros = began.elapsed().as_micros() / CONNECT_ROUND_TRIPS;
+        let micros = start.elapsed().as_micros() / CONNECT_ROUND_TRIPS;
         self.round_trip.store(u64::try_from(micros).unwrap_or(u64::MAX).max(1), Ordering::Relaxed);
-        let current_loop = event_loop();
-        Ok(PooledConnection { connection, home_loop: current_loop, majority_loop: current_loop, lead: 0 })
+        let current_loop = current_event_loop();
+        Ok(PooledConnection { connection, home_loop: current_loop, majority_loop: current_loop, majority_margin: 0 })
     }
 
     async fn recycle(
@@ -346,7 +340,7 @@ impl<C: Connector> managed::Manager for Manager<C> {
         if metrics.age() > self.limits.max_lifetime {
             return Err(RecycleError::message("old"));
         }
-        if connection.should_migrate_to(event_loop()) {
+        if connection.should_migrate_to(current_event_loop()) {
             return Err(RecycleError::message("mostly used on another event loop"));
         }
         if metrics.last_used() > self.limits.idle_check && !Box::pin(self.connector.check_health(connection)).await {
@@ -363,19 +357,24 @@ mod tests {
     #[test]
     fn connection_migrates_to_event_loop_with_most_uses() {
         let threads: Vec<_> = (0..3).map(|_| std::thread::spawn(|| {}).thread().id()).map(Some).collect();
-        let made = || PooledConnection { connection: (), home_loop: threads[0], majority_loop: threads[0], lead: 0 };
-        let goes_to = |uses: &[usize]| {
-            let mut connection = made();
+        let new_connection = || PooledConnection {
+            connection: (),
+            home_loop: threads[0],
+            majority_loop: threads[0],
+            majority_margin: 0,
+        };
+        let migration_target = |uses: &[usize]| {
+            let mut connection = new_connection();
             (0..10_000).find_map(|n| {
                 let current_loop = threads[uses[n % uses.len()]];
                 connection.record_use(current_loop);
                 connection.should_migrate_to(current_loop).then_some(uses[n % uses.len()])
             })
         };
-        assert_eq!(goes_to(&[1]), Some(1));
-        assert_eq!(goes_to(&[0, 1, 1]), Some(1));
-        for evenly in [&[0][..], &[0, 1], &[0, 1, 2], &[1, 2, 0, 0]] {
-            assert_eq!(goes_to(evenly), None, "{evenly:?}");
+        assert_eq!(migration_target(&[1]), Some(1));
+        assert_eq!(migration_target(&[0, 1, 1]), Some(1));
+        for no_other_majority in [&[0][..], &[0, 1], &[0, 1, 2], &[1, 2, 0, 0]] {
+            assert_eq!(migration_target(no_other_majority), None, "{no_other_majority:?}");
         }
     }
 }

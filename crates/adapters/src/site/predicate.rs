@@ -15,16 +15,16 @@ pub(super) trait Dialect {
     fn table(&self) -> &Table;
 
     /// Returns the column at a position, for use in an equality comparison.
-    fn equality_operand(&self, at: usize) -> String;
+    fn equality_operand(&self, position: usize) -> String;
 
     /// Returns the column at a position, for use in an ordering comparison.
-    fn ordered(&self, at: usize) -> String;
+    fn ordering_operand(&self, position: usize) -> String;
 
     /// Returns true if the site compares the column at a position as Atoll does.
-    fn is_comparable(&self, at: usize) -> bool;
+    fn is_comparable(&self, position: usize) -> bool;
 
     /// Returns the placeholder for parameter `number` (from 1), which is compared with the column at a position.
-    fn parameter(&self, at: usize, number: usize) -> String;
+    fn parameter(&self, position: usize, number: usize) -> String;
 }
 
 /// Builds a condition and collects the values of its parameters.
@@ -35,9 +35,9 @@ pub(super) struct Condition<'a, D> {
 
 impl<'a, D: Dialect> Condition<'a, D> {
     /// Returns the WHERE clause for an index range, which may be empty, and its parameter values.
-    pub(super) fn for_range(dialect: &'a D, order: &[usize], range: &KeyRange) -> (String, Vec<(SqlType, Value)>) {
+    pub(super) fn for_range(dialect: &'a D, positions: &[usize], range: &KeyRange) -> (String, Vec<(SqlType, Value)>) {
         let mut condition = Condition { dialect, values: vec![] };
-        let parts = condition.range(order, range);
+        let parts = condition.range(positions, range);
         let text = if parts.is_empty() { String::new() } else { format!(" WHERE {}", parts.join(" AND ")) };
         (text, condition.values)
     }
@@ -50,16 +50,16 @@ impl<'a, D: Dialect> Condition<'a, D> {
     pub(super) fn for_fragment(dialect: &'a D, fragment: FragmentId) -> Option<(String, Vec<(SqlType, Value)>)> {
         let table = dialect.table();
         let columns = table.fragmentation_positions();
-        if !columns.iter().all(|at| dialect.is_comparable(*at)) {
+        if !columns.iter().all(|position| dialect.is_comparable(*position)) {
             return None;
         }
         let mut condition = Condition { dialect, values: vec![] };
-        let own = table.fragments.iter().find(|f| f.id == fragment)?;
-        let text = match &own.bounds {
+        let target = table.fragments.iter().find(|f| f.id == fragment)?;
+        let text = match &target.bounds {
             FragmentBounds::Default => {
                 let others = table.fragments.iter().filter(|f| f.bounds != FragmentBounds::Default);
                 let others: Option<Vec<String>> = others.map(|f| condition.bounds(&columns, &f.bounds)).collect();
-                format!("({}) IS NOT TRUE", or(&others?))
+                format!("({}) IS NOT TRUE", disjunction(&others?))
             }
             bounds => condition.bounds(&columns, bounds)?,
         };
@@ -70,16 +70,16 @@ impl<'a, D: Dialect> Condition<'a, D> {
         match bounds {
             FragmentBounds::All => Some("true".into()),
             FragmentBounds::List(values) => {
-                let at = *columns.first()?;
-                Some(or(&values.iter().map(|value| self.equals(at, value)).collect::<Vec<_>>()))
+                let position = *columns.first()?;
+                Some(disjunction(&values.iter().map(|value| self.equals(position, value)).collect::<Vec<_>>()))
             }
             FragmentBounds::Range { from, to } => {
-                let given: String = columns
+                let not_null_checks: String = columns
                     .iter()
-                    .map(|at| format!("{} IS NOT NULL AND ", self.dialect.equality_operand(*at)))
+                    .map(|position| format!("{} IS NOT NULL AND ", self.dialect.equality_operand(*position)))
                     .collect();
                 let (lower, upper) = (self.compare_tuple(columns, from, false), self.compare_tuple(columns, to, true));
-                Some(format!("({given}{lower} AND {upper})"))
+                Some(format!("({not_null_checks}{lower} AND {upper})"))
             }
             FragmentBounds::Hash { .. }
             | FragmentBounds::Bucket { .. }
@@ -90,98 +90,110 @@ impl<'a, D: Dialect> Condition<'a, D> {
 
     /// Returns the condition that the columns, compared as a tuple, are less than `bound` if `is_upper` is true, and
     /// greater than or equal to it otherwise.
-    fn compare_tuple(&mut self, columns: &[usize], bound: &[RangeBound], below: bool) -> String {
-        let (Some(at), Some(first)) = (columns.first(), bound.first()) else { return (!below).to_string() };
+    fn compare_tuple(&mut self, columns: &[usize], bound: &[RangeBound], is_upper: bool) -> String {
+        let (Some(position), Some(first)) = (columns.first(), bound.first()) else { return (!is_upper).to_string() };
         match first {
-            RangeBound::Min => (!below).to_string(),
-            RangeBound::Max => below.to_string(),
+            RangeBound::Min => (!is_upper).to_string(),
+            RangeBound::Max => is_upper.to_string(),
             RangeBound::Value(value) => {
-                let column = self.dialect.ordered(*at);
-                let (beyond, equal) = (self.parameter(*at, value), self.parameter(*at, value));
-                let rest = self.compare_tuple(&columns[1..], &bound[1..], below);
-                let sign = if below { "<" } else { ">" };
-                format!("({column} {sign} {beyond} OR ({column} = {equal} AND {rest}))")
+                let column = self.dialect.ordering_operand(*position);
+                let (strict_parameter, equal_parameter) =
+                    (self.parameter(*position, value), self.parameter(*position, value));
+                let rest = self.compare_tuple(&columns[1..], &bound[1..], is_upper);
+                let sign = if is_upper { "<" } else { ">" };
+                format!("({column} {sign} {strict_parameter} OR ({column} = {equal_parameter} AND {rest}))")
             }
         }
     }
 
-    fn range(&mut self, order: &[usize], range: &KeyRange) -> Vec<String> {
+    fn range(&mut self, positions: &[usize], range: &KeyRange) -> Vec<String> {
         let values = |bound: &'_ Bound<Vec<Value>>| match bound {
             Bound::Unbounded => vec![],
             Bound::Included(v) | Bound::Excluded(v) => v.clone(),
         };
         let (lower, upper) = (values(&range.lower), values(&range.upper));
-        let equal = lower.iter().zip(&upper).take(order.len()).take_while(|(a, b)| a.matches(b)).count();
-        let mut parts: Vec<String> = (0..equal).map(|at| self.equals(order[at], &lower[at])).collect();
+        let prefix_length = lower.iter().zip(&upper).take(positions.len()).take_while(|(a, b)| a.matches(b)).count();
+        let mut parts: Vec<String> =
+            (0..prefix_length).map(|position| self.equals(positions[position], &lower[position])).collect();
         if let bound @ (Bound::Included(_) | Bound::Excluded(_)) = &range.lower {
-            let strict = matches!(bound, Bound::Excluded(_));
-            parts.extend(self.bound_suffix(&order[equal..], &lower[equal..], Side { upper: false, strict }));
+            let is_strict = matches!(bound, Bound::Excluded(_));
+            parts.extend(self.bound_suffix(
+                &positions[prefix_length..],
+                &lower[prefix_length..],
+                BoundKind { is_upper: false, is_strict },
+            ));
         }
         if let bound @ (Bound::Included(_) | Bound::Excluded(_)) = &range.upper {
-            let strict = matches!(bound, Bound::Excluded(_));
-            parts.extend(self.bound_suffix(&order[equal..], &upper[equal..], Side { upper: true, strict }));
+            let is_strict = matches!(bound, Bound::Excluded(_));
+            parts.extend(self.bound_suffix(
+                &positions[prefix_length..],
+                &upper[prefix_length..],
+                BoundKind { is_upper: true, is_strict },
+            ));
         }
         parts
     }
 
     /// Returns the condition for the part of a bound after the common prefix, or `None` if it is always true.
-    fn bound_suffix(&mut self, order: &[usize], values: &[Value], side: Side) -> Option<String> {
-        let (Some(at), Some(value)) = (order.first(), values.first()) else {
+    fn bound_suffix(&mut self, positions: &[usize], values: &[Value], kind: BoundKind) -> Option<String> {
+        let (Some(position), Some(value)) = (positions.first(), values.first()) else {
             // The whole bound is in the common prefix. A strict bound then excludes every row, and an inclusive one
             // none.
-            return side.strict.then(|| "false".to_owned());
+            return kind.is_strict.then(|| "false".to_owned());
         };
-        if values.len() == 1 || order.len() == 1 {
-            return self.compare(*at, value, side);
+        if values.len() == 1 || positions.len() == 1 {
+            return self.compare(*position, value, kind);
         }
-        let further = self.compare(*at, value, Side { strict: true, ..side }).unwrap_or_else(|| "true".into());
-        let equal = self.equals(*at, value);
-        let rest = self.bound_suffix(&order[1..], &values[1..], side);
+        let strictly_inside =
+            self.compare(*position, value, BoundKind { is_strict: true, ..kind }).unwrap_or_else(|| "true".into());
+        let equal = self.equals(*position, value);
+        let rest = self.bound_suffix(&positions[1..], &values[1..], kind);
         let rest = rest.map(|r| format!(" AND {r}")).unwrap_or_default();
-        Some(format!("({further} OR ({equal}{rest}))"))
+        Some(format!("({strictly_inside} OR ({equal}{rest}))"))
     }
 
     /// Compares one column with a bound. Returns `None` if the condition is always true.
-    fn compare(&mut self, at: usize, value: &Value, side: Side) -> Option<String> {
-        let column = self.dialect.ordered(at);
-        let Column { ty, not_null, .. } = &self.dialect.table().columns[at];
+    fn compare(&mut self, position: usize, value: &Value, kind: BoundKind) -> Option<String> {
+        let column = self.dialect.ordering_operand(position);
+        let Column { ty, not_null, .. } = &self.dialect.table().columns[position];
         let nullable = !not_null;
         // If the bound is more precise than the column, truncate it. An upper bound then becomes inclusive, and a lower
         // bound strict.
-        let before = truncate_to_precision(ty, value);
-        let (value, strict) = before.as_ref().map_or((value, side.strict), |before| (before, !side.upper));
-        Some(match (side.upper, strict, value.is_null()) {
+        let truncated = truncate_to_precision(ty, value);
+        let (value, is_strict) =
+            truncated.as_ref().map_or((value, kind.is_strict), |truncated| (truncated, !kind.is_upper));
+        Some(match (kind.is_upper, is_strict, value.is_null()) {
             (false, true, true) => "false".into(),
             (false, false, true) => format!("{column} IS NULL"),
             (true, true, true) => format!("{column} IS NOT NULL"),
             (true, false, true) => return None,
-            (false, strict, false) => {
-                let parameter = self.parameter(at, value);
-                let bound = format!("{column} {} {parameter}", if strict { ">" } else { ">=" });
+            (false, is_strict, false) => {
+                let parameter = self.parameter(position, value);
+                let bound = format!("{column} {} {parameter}", if is_strict { ">" } else { ">=" });
                 if nullable { format!("({bound} OR {column} IS NULL)") } else { bound }
             }
-            (true, strict, false) => {
-                let parameter = self.parameter(at, value);
-                format!("{column} {} {parameter}", if strict { "<" } else { "<=" })
+            (true, is_strict, false) => {
+                let parameter = self.parameter(position, value);
+                format!("{column} {} {parameter}", if is_strict { "<" } else { "<=" })
             }
         })
     }
 
-    fn equals(&mut self, at: usize, value: &Value) -> String {
-        let column = self.dialect.equality_operand(at);
+    fn equals(&mut self, position: usize, value: &Value) -> String {
+        let column = self.dialect.equality_operand(position);
         if value.is_null() {
             return format!("{column} IS NULL");
         }
-        if has_more_digits(&self.dialect.table().columns[at].ty, value) {
+        if has_more_digits(&self.dialect.table().columns[position].ty, value) {
             return "false".into();
         }
-        let parameter = self.parameter(at, value);
+        let parameter = self.parameter(position, value);
         format!("{column} = {parameter}")
     }
 
-    fn parameter(&mut self, at: usize, value: &Value) -> String {
-        self.values.push((self.dialect.table().columns[at].ty.clone(), value.clone()));
-        self.dialect.parameter(at, self.values.len())
+    fn parameter(&mut self, position: usize, value: &Value) -> String {
+        self.values.push((self.dialect.table().columns[position].ty.clone(), value.clone()));
+        self.dialect.parameter(position, self.values.len())
     }
 }
 
@@ -195,22 +207,22 @@ pub(super) fn has_more_digits(ty: &SqlType, value: &Value) -> bool {
 fn truncate_to_precision(ty: &SqlType, value: &Value) -> Option<Value> {
     let digits = ty.second_digits().filter(|_| has_more_digits(ty, value))?;
     let unit = 10i64.pow(u32::from(MAX_SECOND_DIGITS - digits));
-    let before = |micros: i64| micros - micros.rem_euclid(unit);
+    let truncate = |micros: i64| micros - micros.rem_euclid(unit);
     Some(match value {
-        Value::Time(t) => Value::Time(before(*t)),
-        Value::Timestamp(t) => Value::Timestamp(before(*t)),
-        Value::TimestampTz(t) => Value::TimestampTz(before(*t)),
+        Value::Time(t) => Value::Time(truncate(*t)),
+        Value::Timestamp(t) => Value::Timestamp(truncate(*t)),
+        Value::TimestampTz(t) => Value::TimestampTz(truncate(*t)),
         _ => return None,
     })
 }
 
-fn or(parts: &[String]) -> String {
+fn disjunction(parts: &[String]) -> String {
     if parts.is_empty() { "false".into() } else { format!("({})", parts.join(" OR ")) }
 }
 
 /// The side of a range that a bound is on, and whether it is strict.
 #[derive(Clone, Copy)]
-struct Side {
-    upper: bool,
-    strict: bool,
+struct BoundKind {
+    is_upper: bool,
+    is_strict: bool,
 }

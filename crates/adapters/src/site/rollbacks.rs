@@ -23,16 +23,16 @@ pub(super) struct PendingRollbacks(Mutex<Vec<(Instant, watch::Receiver<()>)>>);
 
 /// A guard that marks a rollback as in progress until the guard is dropped.
 pub(super) struct RollbackGuard {
-    _ends: watch::Sender<()>,
+    _done_sender: watch::Sender<()>,
 }
 
 impl PendingRollbacks {
     pub(super) fn begin(&self) -> RollbackGuard {
-        let ((ends, ended), now) = (watch::channel(()), Instant::now());
-        let mut all = self.0.lock();
-        all.retain(|(deadline, ended)| *deadline > now && ended.has_changed().is_ok());
-        all.push((now + MAX_ROLLBACK_WAIT, ended));
-        RollbackGuard { _ends: ends }
+        let ((done_sender, done_receiver), now) = (watch::channel(()), Instant::now());
+        let mut pending = self.0.lock();
+        pending.retain(|(deadline, done_receiver)| *deadline > now && done_receiver.has_changed().is_ok());
+        pending.push((now + MAX_ROLLBACK_WAIT, done_receiver));
+        RollbackGuard { _done_sender: done_sender }
     }
 
     /// Waits for earlier rollbacks, unless the lock request is going to wait for locks anyway.
@@ -41,9 +41,9 @@ impl PendingRollbacks {
             return;
         }
         let earlier = self.0.lock().clone();
-        for (deadline, mut ended) in earlier {
+        for (deadline, mut done_receiver) in earlier {
             // Nothing is ever sent on the channel. The wait ends when the sender is dropped.
-            let _ = timeout_at(deadline, ended.changed()).await;
+            let _ = timeout_at(deadline, done_receiver.changed()).await;
         }
     }
 }
@@ -67,17 +67,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_rollback_delays_requests_only_until_deadline() {
-        let (rollbacks, began) = (PendingRollbacks::default(), Instant::now());
+        let (rollbacks, start) = (PendingRollbacks::default(), Instant::now());
         rollbacks.begin().hold_until(sleep(MAX_ROLLBACK_WAIT / 4));
         rollbacks.wait_before_locking(LockWait::Wait).await;
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        assert_eq!(start.elapsed(), Duration::ZERO);
         rollbacks.wait_before_locking(LockWait::NoWait).await;
-        assert_eq!(began.elapsed(), MAX_ROLLBACK_WAIT / 4);
+        assert_eq!(start.elapsed(), MAX_ROLLBACK_WAIT / 4);
 
-        let (_slow, began) = (rollbacks.begin(), Instant::now());
+        let (_slow, start) = (rollbacks.begin(), Instant::now());
         rollbacks.wait_before_locking(LockWait::SkipLocked).await;
         rollbacks.wait_before_locking(LockWait::SkipLocked).await;
-        assert_eq!(began.elapsed(), MAX_ROLLBACK_WAIT);
+        assert_eq!(start.elapsed(), MAX_ROLLBACK_WAIT);
         drop(rollbacks.begin());
         assert_eq!(rollbacks.0.lock().len(), 1);
     }

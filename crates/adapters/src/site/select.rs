@@ -76,17 +76,17 @@ pub(super) trait SqlWriter {
 
     /// Writes the statement. `extra_columns` lists columns to add after the result columns, and `clause` is appended to
     /// the SELECT.
-    fn select(&self, query: &SiteQuery, more: &[String], clause: &str) -> Result<String> {
+    fn select(&self, query: &SiteQuery, extra_columns: &[String], clause: &str) -> Result<String> {
         if query.outputs.is_empty() {
             // Only the row count is needed.
-            let counted = SiteQuery { outputs: vec![one()], order: vec![], ..query.clone() };
-            return Ok(format!("SELECT count(*) FROM ({}) t", self.select(&counted, more, clause)?));
+            let counted = SiteQuery { outputs: vec![constant_one_output()], order: vec![], ..query.clone() };
+            return Ok(format!("SELECT count(*) FROM ({}) t", self.select(&counted, extra_columns, clause)?));
         }
         let mut outputs = query.outputs.iter().map(|output| self.output(output)).collect::<Result<Vec<_>>>()?;
-        outputs.extend_from_slice(more);
+        outputs.extend_from_slice(extra_columns);
         let mut sql = format!("SELECT {}", outputs.join(", "));
         sql += &self.from(query)?;
-        sql += &clause_of(" WHERE ", " AND ", &self.all(&query.filter)?);
+        sql += &clause_of(" WHERE ", " AND ", &self.expr_list(&query.filter)?);
         sql += &match query.group.as_deref() {
             None => String::new(),
             Some([]) => self.one_group(query).to_owned(),
@@ -107,8 +107,8 @@ pub(super) trait SqlWriter {
     /// Writes the FROM clause, including joins.
     fn from(&self, query: &SiteQuery) -> Result<String> {
         let mut sql = String::from(" FROM ");
-        for (at, source) in query.sources.iter().enumerate() {
-            let relation = format!("{} s{at}", self.relation(at)?);
+        for (index, source) in query.sources.iter().enumerate() {
+            let relation = format!("{} s{index}", self.relation(index)?);
             let (keyword, on) = match &source.join {
                 SourceJoin::First => {
                     sql += &relation;
@@ -147,7 +147,7 @@ pub(super) trait SqlWriter {
     }
 
     /// Writes each of the expressions.
-    fn all(&self, exprs: &[SiteExpr]) -> Result<Vec<String>> {
+    fn expr_list(&self, exprs: &[SiteExpr]) -> Result<Vec<String>> {
         exprs.iter().map(|e| self.expr(e)).collect()
     }
 
@@ -160,14 +160,14 @@ pub(super) trait SqlWriter {
             SiteExpr::Column { source, position, .. } => self.column(*source, *position)?,
             SiteExpr::Value(ty, value) => self.constant(ty, value)?,
             SiteExpr::Compare(operator, left, right) => self.compare(*operator, left, right)?,
-            SiteExpr::And(parts) => chain(&self.all(parts)?, " AND ", "true"),
-            SiteExpr::Or(parts) => chain(&self.all(parts)?, " OR ", "false"),
+            SiteExpr::And(parts) => join_conditions(&self.expr_list(parts)?, " AND ", "true"),
+            SiteExpr::Or(parts) => join_conditions(&self.expr_list(parts)?, " OR ", "false"),
             SiteExpr::Not(inner) => format!("(NOT {})", self.expr(inner)?),
             SiteExpr::IsNull(inner) => format!("({} IS NULL)", self.null_test_operand(inner)?),
             SiteExpr::In(_, list) if list.is_empty() => "false".into(),
             SiteExpr::In(left, list) => {
                 list.iter().try_for_each(|value| self.check_equality(left, value))?;
-                format!("({} IN ({}))", self.expr(left)?, self.all(list)?.join(", "))
+                format!("({} IN ({}))", self.expr(left)?, self.expr_list(list)?.join(", "))
             }
             SiteExpr::Like(value, pattern) => self.like(value, pattern)?,
             SiteExpr::Arithmetic(operator, left, right, ty) => self.arithmetic(*operator, left, right, ty)?,
@@ -181,7 +181,7 @@ pub(super) trait SqlWriter {
                 }
                 sql + " END"
             }
-            SiteExpr::Coalesce(parts, _) => format!("coalesce({})", self.all(parts)?.join(", ")),
+            SiteExpr::Coalesce(parts, _) => format!("coalesce({})", self.expr_list(parts)?.join(", ")),
             SiteExpr::Widen(inner, ty) => self.widen(inner, ty)?,
             SiteExpr::Aggregate { function, argument, distinct, .. } => {
                 self.aggregate(*function, argument.as_deref(), *distinct)?
@@ -197,8 +197,8 @@ pub(super) trait SqlWriter {
 /// # Errors
 /// `NotSupported` for such a query.
 pub(super) fn check_single_replica_sources(query: &SiteQuery) -> Result<()> {
-    let alone = query.sources.iter().all(|source| source.beside.is_empty());
-    if alone {
+    let is_single_fragment = query.sources.iter().all(|source| source.extra_fragments.is_empty());
+    if is_single_fragment {
         Ok(())
     } else {
         Err(Error::unsupported(
@@ -211,11 +211,11 @@ fn clause_of(keyword: &str, separator: &str, parts: &[String]) -> String {
     if parts.is_empty() { String::new() } else { format!("{keyword}{}", parts.join(separator)) }
 }
 
-fn chain(parts: &[String], separator: &str, empty: &str) -> String {
+fn join_conditions(parts: &[String], separator: &str, empty: &str) -> String {
     if parts.is_empty() { empty.to_owned() } else { format!("({})", parts.join(separator)) }
 }
 
-fn one() -> Output {
+fn constant_one_output() -> Output {
     let expr = SiteExpr::Value(SqlType::Int4, Value::Int4(1));
     Output { expr, name: "one".into(), ty: SqlType::Int4, nullable: false }
 }

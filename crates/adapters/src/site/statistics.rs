@@ -30,8 +30,8 @@ impl StatisticsCache {
         refresh: impl FnOnce(tokio::runtime::Handle),
     ) -> FragmentStatistics {
         let now = Instant::now();
-        let mut all = self.0.lock();
-        let cached = all.entry(fragment).or_insert(CachedStatistics {
+        let mut entries = self.0.lock();
+        let cached = entries.entry(fragment).or_insert(CachedStatistics {
             statistics: FragmentStatistics::default(),
             requested_at: now.checked_sub(MAX_AGE).unwrap_or(now),
         });
@@ -47,7 +47,7 @@ impl StatisticsCache {
     /// Stores the values that the server returned.
     pub(super) fn update(&self, fragment: FragmentId, rows: u64, bytes: u64) {
         if let Some(cached) = self.0.lock().get_mut(&fragment) {
-            cached.statistics = FragmentStatistics { rows, bytes, modifications: 0 };
+            cached.statistics = FragmentStatistics { rows, bytes, change_version: 0 };
         }
     }
 

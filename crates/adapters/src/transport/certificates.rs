@@ -68,15 +68,15 @@ impl Authority {
     /// # Errors
     /// `Io` if a file cannot be read or written. `ConfigurationFile` if only one of the two files exists or the key is
     /// invalid.
-    pub fn in_directory(directory: &Path, validity: Duration) -> Result<Authority> {
+    pub fn load_or_create(directory: &Path, validity: Duration) -> Result<Authority> {
         let (certificate, key) = (directory.join("ca.pem"), directory.join("ca-key.pem"));
         match (certificate.exists(), key.exists()) {
-            (true, true) => Self::from_pem(read(&certificate)?, &read(&key)?),
+            (true, true) => Self::from_pem(read_file(&certificate)?, &read_file(&key)?),
             (false, false) => {
                 let authority = Self::new(validity)?;
-                fs::create_dir_all(directory).map_err(|error| io(directory, &error))?;
-                write(&key, &authority.issuer.key().serialize_pem(), Existing::Keep)?;
-                write(&certificate, &authority.certificate, Existing::Keep)?;
+                fs::create_dir_all(directory).map_err(|error| io_error(directory, &error))?;
+                write_private_file(&key, &authority.issuer.key().serialize_pem(), IfExists::Keep)?;
+                write_private_file(&certificate, &authority.certificate, IfExists::Keep)?;
                 Ok(authority)
             }
             (present, _) => {
@@ -116,12 +116,12 @@ impl Authority {
     pub fn issue(&self, node: NodeId, hosts: &[String], validity: Duration) -> Result<NodeCertificate> {
         let name = node_name(node);
         let names: Vec<String> = std::iter::once(&name).chain(hosts).cloned().collect();
-        let not_a_host = |error| {
+        let invalid_host = |error| {
             let message = format!("invalid host in list {}: {error}", hosts.join(", "));
             Error::new(ErrorKind::InvalidParameterValue, message)
                 .hint("Specify host names or IP addresses, without ports.")
         };
-        let mut params = CertificateParams::new(names).map_err(not_a_host)?;
+        let mut params = CertificateParams::new(names).map_err(invalid_host)?;
         params.distinguished_name = common_name(name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -144,8 +144,8 @@ impl NodeCertificate {
     pub fn save(&self, directory: &Path) -> Result<(PathBuf, PathBuf)> {
         let name = node_name(self.node);
         let (certificate, key) = (directory.join(format!("{name}.pem")), directory.join(format!("{name}-key.pem")));
-        write(&key, &self.key, Existing::Replace)?;
-        write(&certificate, &self.certificate, Existing::Replace)?;
+        write_private_file(&key, &self.key, IfExists::Replace)?;
+        write_private_file(&certificate, &self.certificate, IfExists::Replace)?;
         Ok((certificate, key))
     }
 }
@@ -194,15 +194,15 @@ fn set_validity(params: &mut CertificateParams, validity: Duration) {
 
 /// How to treat an existing file.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Existing {
+enum IfExists {
     Keep,
     Replace,
 }
 
 /// Writes a file that only its owner can read. Certificates are not secret, but no other user needs them.
-fn write(path: &Path, content: &str, existing: Existing) -> Result<()> {
-    if existing == Existing::Replace && path.exists() {
-        fs::remove_file(path).map_err(|error| io(path, &error))?;
+fn write_private_file(path: &Path, content: &str, if_exists: IfExists) -> Result<()> {
+    if if_exists == IfExists::Replace && path.exists() {
+        fs::remove_file(path).map_err(|error| io_error(path, &error))?;
     }
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
@@ -212,14 +212,14 @@ fn write(path: &Path, content: &str, existing: Existing) -> Result<()> {
         file.write_all(content.as_bytes())?;
         file.sync_all()
     });
-    written.map_err(|error| io(path, &error))
+    written.map_err(|error| io_error(path, &error))
 }
 
-fn read(path: &Path) -> Result<String> {
-    fs::read_to_string(path).map_err(|error| io(path, &error))
+fn read_file(path: &Path) -> Result<String> {
+    fs::read_to_string(path).map_err(|error| io_error(path, &error))
 }
 
-fn io(path: &Path, error: &std::io::Error) -> Error {
+fn io_error(path: &Path, error: &std::io::Error) -> Error {
     Error::new(ErrorKind::Io, format!("could not access file \"{}\": {error}", path.display()))
 }
 
@@ -241,19 +241,20 @@ mod tests {
     #[test]
     fn authority_is_created_only_once() -> TestResult {
         let directory = tempfile::tempdir()?;
-        let first = Authority::in_directory(directory.path(), HOUR)?;
+        let first = Authority::load_or_create(directory.path(), HOUR)?;
         let key = fs::read(directory.path().join("ca-key.pem"))?;
-        let again = Authority::in_directory(directory.path(), HOUR)?;
-        assert_eq!(first.certificate(), again.certificate());
+        let reloaded = Authority::load_or_create(directory.path(), HOUR)?;
+        assert_eq!(first.certificate(), reloaded.certificate());
         // Issuing succeeds only if the reloaded key matches the certificate.
-        let node = again.issue(NodeId(3), &["localhost".to_owned(), "::1".to_owned()], HOUR)?;
+        let node = reloaded.issue(NodeId(3), &["localhost".to_owned(), "::1".to_owned()], HOUR)?;
         for _ in 0..2 {
             let (certificate, _) = node.save(directory.path())?;
             assert_eq!(fs::read_to_string(certificate)?, node.certificate);
         }
         fs::remove_file(directory.path().join("ca.pem"))?;
-        let half = Authority::in_directory(directory.path(), HOUR).map(drop).map_err(|error| error.kind());
-        assert_eq!(half, Err(ErrorKind::ConfigurationFile));
+        let without_certificate =
+            Authority::load_or_create(directory.path(), HOUR).map(drop).map_err(|error| error.kind());
+        assert_eq!(without_certificate, Err(ErrorKind::ConfigurationFile));
         assert_eq!(fs::read(directory.path().join("ca-key.pem"))?, key);
         Ok(())
     }
@@ -263,11 +264,11 @@ mod tests {
         let authority = Authority::new(HOUR)?;
         let issued = authority.issue(NodeId(1), &["näher".to_owned()], HOUR).map(drop).map_err(|error| error.kind());
         assert_eq!(issued, Err(ErrorKind::InvalidParameterValue));
-        let mixed = Authority::from_pem(
+        let mismatched = Authority::from_pem(
             Authority::new(HOUR)?.certificate().to_owned(),
             &authority.issuer.key().serialize_pem(),
         )?;
-        let issued = mixed.issue(NodeId(1), &[], HOUR).map(drop).map_err(|error| error.kind());
+        let issued = mismatched.issue(NodeId(1), &[], HOUR).map(drop).map_err(|error| error.kind());
         assert_eq!(issued, Err(ErrorKind::ConfigurationFile));
         Ok(())
     }

@@ -61,12 +61,12 @@ enum RelayRequest {
     Probe(String),
     /// Asks the receiver to notify the node at this address that the sender has lost its connections to that node.
     /// Returns `()`.
-    Sever(String),
+    NotifyDisconnect(String),
     /// Reports that the given node has lost the connections that it opened to the receiver. Returns `()`.
-    Severed(NodeId),
+    Disconnected(NodeId),
     /// Asks the receiver to forward the payload to this address, with the given timeout. The response is a
     /// [`RelayOutcome`].
-    Forward { address: String, service: String, within: Duration },
+    Forward { address: String, service: String, timeout: Duration },
     /// A payload that was forwarded on behalf of the given node.
     Forwarded { from: NodeId, service: String },
 }
@@ -82,7 +82,7 @@ enum RelayOutcome {
 }
 
 impl RelayOutcome {
-    fn failure(failure: RpcError) -> RelayOutcome {
+    fn from_error(failure: RpcError) -> RelayOutcome {
         match failure {
             RpcError::Unreachable(error) => RelayOutcome::Unreachable(error),
             RpcError::ConnectionRefused(error) => RelayOutcome::ConnectionRefused(error),
@@ -91,9 +91,9 @@ impl RelayOutcome {
         }
     }
 
-    fn outcome(self, rest: Bytes) -> Result<Bytes, RpcError> {
+    fn into_result(self, payload: Bytes) -> Result<Bytes, RpcError> {
         match self {
-            RelayOutcome::Response => Ok(rest),
+            RelayOutcome::Response => Ok(payload),
             RelayOutcome::Unreachable(error) => Err(RpcError::Unreachable(error)),
             RelayOutcome::ConnectionRefused(error) => Err(RpcError::ConnectionRefused(error)),
             RelayOutcome::NoResponse(error) => Err(RpcError::NoResponse(error)),
@@ -102,17 +102,17 @@ impl RelayOutcome {
     }
 }
 
-fn write(head: &impl Serialize, rest: &[u8]) -> Result<Bytes> {
-    let written = postcard::to_extend(head, Vec::with_capacity(rest.len() + 64));
+fn encode_relay_message(header: &impl Serialize, payload: &[u8]) -> Result<Bytes> {
+    let written = postcard::to_extend(header, Vec::with_capacity(payload.len() + 64));
     let mut bytes = written.map_err(|error| Error::internal(format!("could not encode relay message: {error}")))?;
-    bytes.extend_from_slice(rest);
+    bytes.extend_from_slice(payload);
     Ok(bytes.into())
 }
 
-fn read<T: for<'a> Deserialize<'a>>(message: &Bytes) -> Result<(T, Bytes)> {
+fn decode_relay_message<T: for<'a> Deserialize<'a>>(message: &Bytes) -> Result<(T, Bytes)> {
     let malformed = |error| Error::new(ErrorKind::ProtocolViolation, format!("malformed relay message: {error}"));
-    let (head, rest) = postcard::take_from_bytes(message).map_err(malformed)?;
-    Ok((head, message.slice_ref(rest)))
+    let (header, payload) = postcard::take_from_bytes(message).map_err(malformed)?;
+    Ok((header, message.slice_ref(payload)))
 }
 
 /// A transport that relays through other nodes when necessary. Clones share their state.
@@ -140,7 +140,7 @@ struct RouteTable {
 
 impl Detours {
     /// Wraps a transport, which is used directly whenever possible.
-    pub fn around(direct: Arc<dyn Transport>) -> Detours {
+    pub fn new(direct: Arc<dyn Transport>) -> Detours {
         Detours(Arc::new(Router {
             direct,
             has_detours: AtomicBool::new(false),
@@ -151,8 +151,12 @@ impl Detours {
 
     /// Returns the handler for [`Service::Detours`]. It forwards requests for other nodes, and passes those for this
     /// node to `local_handlers`. `disconnect` is called with each node that has lost its connections to this one.
-    pub fn handler(&self, own: RpcHandlers, sever: impl Fn(NodeId) + Send + Sync + 'static) -> Arc<dyn RpcHandler> {
-        Arc::new(RelayHandler { direct: self.0.direct.clone(), own, sever: Box::new(sever) })
+    pub fn handler(
+        &self,
+        local_handlers: RpcHandlers,
+        disconnect: impl Fn(NodeId) + Send + Sync + 'static,
+    ) -> Arc<dyn RpcHandler> {
+        Arc::new(RelayHandler { direct: self.0.direct.clone(), local_handlers, disconnect: Box::new(disconnect) })
     }
 
     /// Returns the address of the relay for a node, or `None` if it is reached directly.
@@ -170,39 +174,45 @@ impl fmt::Debug for Detours {
 
 #[dyn_async]
 impl Transport for Detours {
-    async fn call(&self, address: &str, service: Service, request: Bytes, within: Duration) -> Result<Bytes, RpcError> {
+    async fn call(
+        &self,
+        address: &str,
+        service: Service,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, RpcError> {
         if let Some(relay) = self.0.detour(address) {
             check_message_size(service, &request).map_err(RpcError::Unreachable)?;
-            return self.0.call_via(&relay, address, service, &request, within).await;
+            return self.0.call_via(&relay, address, service, &request, timeout).await;
         }
-        let response = self.0.direct.call(address, service, request, within).await;
+        let response = self.0.direct.call(address, service, request, timeout).await;
         match &response {
             // Every node receives these two services regularly, so they suffice to track reachability.
             Ok(_) if matches!(service, Service::Membership | Service::Sites) => self.0.mark_reachable(address),
             // A refused connection may also come from a firewall on the path.
             Err(RpcError::Unreachable(_) | RpcError::ConnectionRefused(_)) => self.0.mark_suspect(address),
-            Err(RpcError::NoResponse(_)) if within >= PROBE_TIMEOUT => self.0.mark_suspect(address),
+            Err(RpcError::NoResponse(_)) if timeout >= PROBE_TIMEOUT => self.0.mark_suspect(address),
             _ => {}
         }
         response
     }
 
-    async fn open_stream(&self, address: &str, service: Service, opening: Bytes) -> Result<RpcStream, RpcError> {
+    async fn open_stream(&self, address: &str, service: Service, first_message: Bytes) -> Result<RpcStream, RpcError> {
         let Some(relay) = self.0.detour(address) else {
-            let opened = self.0.direct.open_stream(address, service, opening).await;
+            let opened = self.0.direct.open_stream(address, service, first_message).await;
             if opened.is_err() {
                 self.0.mark_suspect(address);
             }
             return opened;
         };
-        check_message_size(service, &opening).map_err(RpcError::Unreachable)?;
-        let head = RelayRequest::Forward {
+        check_message_size(service, &first_message).map_err(RpcError::Unreachable)?;
+        let header = RelayRequest::Forward {
             address: address.to_owned(),
             service: service.name().to_owned(),
-            within: PROBE_TIMEOUT,
+            timeout: PROBE_TIMEOUT,
         };
-        let opening = write(&head, &opening).map_err(RpcError::Unreachable)?;
-        let opened = self.0.direct.open_stream(&relay, Service::Detours, opening).await;
+        let first_message = encode_relay_message(&header, &first_message).map_err(RpcError::Unreachable)?;
+        let opened = self.0.direct.open_stream(&relay, Service::Detours, first_message).await;
         opened.map_err(|failure| self.0.relay_failure(address, &relay, failure))
     }
 }
@@ -221,14 +231,15 @@ impl Router {
         address: &str,
         service: Service,
         request: &Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, RpcError> {
-        let head = RelayRequest::Forward { address: address.to_owned(), service: service.name().to_owned(), within };
-        let request = write(&head, request).map_err(RpcError::Unreachable)?;
-        match self.direct.call(relay, Service::Detours, request, within).await {
+        let header = RelayRequest::Forward { address: address.to_owned(), service: service.name().to_owned(), timeout };
+        let request = encode_relay_message(&header, request).map_err(RpcError::Unreachable)?;
+        match self.direct.call(relay, Service::Detours, request, timeout).await {
             Ok(response) => {
-                let (relay_outcome, rest) = read::<RelayOutcome>(&response).map_err(RpcError::NoResponse)?;
-                let outcome = relay_outcome.outcome(rest);
+                let (relay_outcome, payload) =
+                    decode_relay_message::<RelayOutcome>(&response).map_err(RpcError::NoResponse)?;
+                let outcome = relay_outcome.into_result(payload);
                 if let Err(RpcError::Unreachable(_) | RpcError::ConnectionRefused(_)) = &outcome {
                     self.remove_detour(address, relay);
                 }
@@ -285,7 +296,7 @@ impl Router {
 
     /// Returns true if the node responds to a direct probe.
     async fn is_directly_reachable(&self, address: &str) -> bool {
-        let Ok(request) = write(&RelayRequest::Ping, &[]) else { return false };
+        let Ok(request) = encode_relay_message(&RelayRequest::Ping, &[]) else { return false };
         // Allow time for the transport to drop a dead connection, and for a slow node to respond.
         let response = self.direct.call(address, Service::Detours, request, 2 * PROBE_TIMEOUT).await;
         let is_direct = matches!(response, Ok(_) | Err(RpcError::Remote(_)));
@@ -297,7 +308,7 @@ impl Router {
 
     /// Returns true if the given relay can reach the node.
     async fn can_relay(&self, relay: &str, address: &str) -> bool {
-        let Ok(request) = write(&RelayRequest::Probe(address.to_owned()), &[]) else { return false };
+        let Ok(request) = encode_relay_message(&RelayRequest::Probe(address.to_owned()), &[]) else { return false };
         self.direct.call(relay, Service::Detours, request, 2 * PROBE_TIMEOUT).await.is_ok()
     }
 
@@ -322,7 +333,7 @@ impl Router {
         tracing::warn!(node = address, relay = relay, "node is not directly reachable; relaying through another node");
         // Close the direct connections at both ends. Their transactions hold locks until the connections are closed.
         self.direct.fail_pending(address);
-        if let Ok(request) = write(&RelayRequest::Sever(address.to_owned()), &[])
+        if let Ok(request) = encode_relay_message(&RelayRequest::NotifyDisconnect(address.to_owned()), &[])
             && let Err(failure) = self.direct.call(&relay, Service::Detours, request, 2 * PROBE_TIMEOUT).await
         {
             tracing::debug!(node = address, %failure, "could not notify node of its lost connections");
@@ -368,61 +379,69 @@ async fn maintain_detour(router: Weak<Router>, address: String) {
 /// Handles [`Service::Detours`], both as a relay and as the destination.
 struct RelayHandler {
     direct: Arc<dyn Transport>,
-    own: RpcHandlers,
-    sever: Box<dyn Fn(NodeId) + Send + Sync>,
+    local_handlers: RpcHandlers,
+    disconnect: Box<dyn Fn(NodeId) + Send + Sync>,
 }
 
 impl RelayHandler {
     async fn call_node(&self, address: &str, request: &RelayRequest) -> Result<Bytes> {
-        self.direct.call(address, Service::Detours, write(request, &[])?, PROBE_TIMEOUT).await.map_err(RpcError::error)
+        self.direct
+            .call(address, Service::Detours, encode_relay_message(request, &[])?, PROBE_TIMEOUT)
+            .await
+            .map_err(RpcError::error)
     }
 }
 
 fn relayable_service(name: &str) -> Result<Service> {
-    let found = Service::by_name(name).filter(|service| *service != Service::Detours);
-    found.ok_or_else(|| Error::unsupported(format!("relaying requests for service {name} is not supported")))
+    let relayable = Service::by_name(name).filter(|service| *service != Service::Detours);
+    relayable.ok_or_else(|| Error::unsupported(format!("relaying requests for service {name} is not supported")))
 }
 
 #[dyn_async]
 impl RpcHandler for RelayHandler {
     async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
-        let (head, rest) = read(&request)?;
-        match head {
+        let (header, payload) = decode_relay_message(&request)?;
+        match header {
             RelayRequest::Ping => Ok(Bytes::new()),
             RelayRequest::Probe(address) => self.call_node(&address, &RelayRequest::Ping).await,
-            RelayRequest::Sever(address) => self.call_node(&address, &RelayRequest::Severed(from)).await,
-            RelayRequest::Severed(node) => {
-                (self.sever)(node);
+            RelayRequest::NotifyDisconnect(address) => {
+                self.call_node(&address, &RelayRequest::Disconnected(from)).await
+            }
+            RelayRequest::Disconnected(node) => {
+                (self.disconnect)(node);
                 Ok(Bytes::new())
             }
-            RelayRequest::Forward { address, service, within } => {
-                let request = write(&RelayRequest::Forwarded { from, service }, &rest)?;
-                match self.direct.call(&address, Service::Detours, request, within).await {
-                    Ok(response) => write(&RelayOutcome::Response, &response),
-                    Err(failure) => write(&RelayOutcome::failure(failure), &[]),
+            RelayRequest::Forward { address, service, timeout } => {
+                let request = encode_relay_message(&RelayRequest::Forwarded { from, service }, &payload)?;
+                match self.direct.call(&address, Service::Detours, request, timeout).await {
+                    Ok(response) => encode_relay_message(&RelayOutcome::Response, &response),
+                    Err(failure) => encode_relay_message(&RelayOutcome::from_error(failure), &[]),
                 }
             }
             RelayRequest::Forwarded { from, service: name } => {
                 let service = relayable_service(&name)?;
-                let response = self.own.of(service)?.handle_call(from, rest).await?;
+                let response = self.local_handlers.of(service)?.handle_call(from, payload).await?;
                 check_message_size(service, &response).map(|()| response)
             }
         }
     }
 
-    async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
-        let (head, rest) = read(&opening)?;
-        match head {
+    async fn handle_stream(&self, from: NodeId, first_message: Bytes, stream: RpcStream) -> Result<()> {
+        let (header, payload) = decode_relay_message(&first_message)?;
+        match header {
             RelayRequest::Forward { address, service, .. } => {
-                let opening = write(&RelayRequest::Forwarded { from, service }, &rest)?;
-                let onward = self.direct.open_stream(&address, Service::Detours, opening).await?;
+                let first_message = encode_relay_message(&RelayRequest::Forwarded { from, service }, &payload)?;
+                let onward = self.direct.open_stream(&address, Service::Detours, first_message).await?;
                 relay_stream(stream, onward).await;
                 Ok(())
             }
             RelayRequest::Forwarded { from, service: name } => {
-                self.own.of(relayable_service(&name)?)?.handle_stream(from, rest, stream).await
+                self.local_handlers.of(relayable_service(&name)?)?.handle_stream(from, payload, stream).await
             }
-            RelayRequest::Ping | RelayRequest::Probe(_) | RelayRequest::Sever(_) | RelayRequest::Severed(_) => {
+            RelayRequest::Ping
+            | RelayRequest::Probe(_)
+            | RelayRequest::NotifyDisconnect(_)
+            | RelayRequest::Disconnected(_) => {
                 Err(Error::new(ErrorKind::ProtocolViolation, "this relay request cannot open a stream"))
             }
         }
@@ -434,9 +453,9 @@ async fn relay_stream(client: RpcStream, onward: RpcStream) {
     // Completing this future drops the sender, which signals the end of input to the destination. The destination may
     // keep responding.
     let upstream = async move { forward_stream(client.incoming, &onward.outgoing).await };
-    let back = forward_stream(onward.incoming, &client.outgoing);
-    match select(pin!(upstream), pin!(back)).await {
-        Either::Left((_, back)) => _ = back.await,
+    let downstream = forward_stream(onward.incoming, &client.outgoing);
+    match select(pin!(upstream), pin!(downstream)).await {
+        Either::Left((_, downstream)) => _ = downstream.await,
         Either::Right((true, _)) => {}
         // The client has stopped receiving, but may still be sending.
         Either::Right((false, upstream)) => _ = upstream.await,

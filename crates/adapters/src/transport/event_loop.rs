@@ -20,11 +20,11 @@ impl EventLoop {
     /// # Errors
     /// `Io` if the operating system cannot create the thread or its event queue.
     pub fn start(name: &str) -> Result<Self> {
-        Self::begin(name)
+        Self::spawn_thread(name)
             .map_err(|error| Error::new(ErrorKind::Io, format!("could not start thread \"{name}\": {error}")))
     }
 
-    fn begin(name: &str) -> io::Result<Self> {
+    fn spawn_thread(name: &str) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (running, dropped) = oneshot::channel::<()>();

@@ -67,13 +67,13 @@ impl Network {
     }
 
     /// Waits until the link between two nodes is cut in either direction, or the node at `other` is killed.
-    async fn broken(&self, one: &str, other: &str) {
+    async fn wait_until_disconnected(&self, one: &str, other: &str) {
         loop {
             let cut = self.0.cut.notified();
             let mut cut = std::pin::pin!(cut);
             cut.as_mut().enable();
-            let gone = !self.0.state.lock().nodes.contains_key(other);
-            if gone
+            let is_killed = !self.0.state.lock().nodes.contains_key(other);
+            if is_killed
                 || !self.is_open(one, other)
                 || self.0.state.lock().cuts.contains(&(other.to_owned(), one.to_owned()))
             {
@@ -99,11 +99,11 @@ struct MemoryTransport {
 
 impl MemoryTransport {
     fn handlers_at(&self, address: &str) -> Result<RpcHandlers, RpcError> {
-        let found = self.network.0.state.lock().nodes.get(address).cloned();
-        let absent = || Error::new(ErrorKind::SiteUnavailable, format!("connection refused at {address}"));
-        let found = found.ok_or_else(|| RpcError::ConnectionRefused(absent()))?;
+        let handlers = self.network.0.state.lock().nodes.get(address).cloned();
+        let refused_error = || Error::new(ErrorKind::SiteUnavailable, format!("connection refused at {address}"));
+        let handlers = handlers.ok_or_else(|| RpcError::ConnectionRefused(refused_error()))?;
         if self.network.is_open(&self.address, address) {
-            Ok(found)
+            Ok(handlers)
         } else {
             Err(RpcError::unreachable(address, "the network is partitioned"))
         }
@@ -112,43 +112,49 @@ impl MemoryTransport {
 
 #[dyn_async]
 impl Transport for MemoryTransport {
-    async fn call(&self, address: &str, service: Service, request: Bytes, within: Duration) -> Result<Bytes, RpcError> {
+    async fn call(
+        &self,
+        address: &str,
+        service: Service,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, RpcError> {
         check_message_size(service, &request).map_err(RpcError::Unreachable)?;
         let handler = self.handlers_at(address)?.of(service).cloned().map_err(RpcError::Remote)?;
         // Use a separate task, so that the handler continues if the caller is cancelled, as on a real network.
         let node = self.node;
-        let handling = tokio::spawn(async move { handler.handle_call(node, request).await });
+        let handler_task = tokio::spawn(async move { handler.handle_call(node, request).await });
         tokio::select! {
-            response = handling => match response {
+            response = handler_task => match response {
                 Ok(response) => response.and_then(|response| check_message_size(service, &response).map(|()| response)).map_err(RpcError::Remote),
                 Err(panic) => Err(RpcError::no_response(address, panic)),
             },
-            () = self.network.broken(&self.address, address) => Err(RpcError::no_response(address, "the network was partitioned")),
-            () = tokio::time::sleep(within) => Err(RpcError::no_response(address, format!("no response within {within:?}"))),
+            () = self.network.wait_until_disconnected(&self.address, address) => Err(RpcError::no_response(address, "the network was partitioned")),
+            () = tokio::time::sleep(timeout) => Err(RpcError::no_response(address, format!("no response within {timeout:?}"))),
         }
     }
 
     async fn open_stream(&self, address: &str, service: Service, opening: Bytes) -> Result<RpcStream, RpcError> {
         check_message_size(service, &opening).map_err(RpcError::Unreachable)?;
         let handlers = self.handlers_at(address)?;
-        let (here, client_side) = RpcStream::pair();
-        let (there, server_side) = RpcStream::pair();
-        let carry = |from, to, back_to: &str| {
-            let (network, me, other) = (self.network.clone(), self.address.clone(), address.to_owned());
-            let lost = RpcError::no_response(back_to, "the network was partitioned").error();
+        let (caller_stream, client_side) = RpcStream::pair();
+        let (handler_stream, server_side) = RpcStream::pair();
+        let spawn_forwarder = |from, to, source_address: &str| {
+            let (network, local_address, other) = (self.network.clone(), self.address.clone(), address.to_owned());
+            let partition_error = RpcError::no_response(source_address, "the network was partitioned").error();
             tokio::spawn(async move {
                 tokio::select! {
                     _ = forward_stream(from, &to) => {}
-                    () = network.broken(&me, &other) => drop(to.fail(lost).await),
+                    () = network.wait_until_disconnected(&local_address, &other) => drop(to.fail(partition_error).await),
                 }
             });
         };
-        carry(client_side.incoming, server_side.outgoing, &self.address);
-        carry(server_side.incoming, client_side.outgoing, address);
+        spawn_forwarder(client_side.incoming, server_side.outgoing, &self.address);
+        spawn_forwarder(server_side.incoming, client_side.outgoing, address);
         match handlers.of(service) {
-            Ok(handler) => drop(tokio::spawn(run_stream_handler(handler.clone(), self.node, opening, there))),
-            Err(error) => drop(there.outgoing.fail(error).await),
+            Ok(handler) => drop(tokio::spawn(run_stream_handler(handler.clone(), self.node, opening, handler_stream))),
+            Err(error) => drop(handler_stream.outgoing.fail(error).await),
         }
-        Ok(here)
+        Ok(caller_stream)
     }
 }

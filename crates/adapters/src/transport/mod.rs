@@ -19,12 +19,12 @@ use std::sync::Arc;
 /// Runs a stream handler to completion and sends any error to the client. A panic is sent as an error, so that it is
 /// not mistaken for a normal end.
 async fn run_stream_handler(handler: Arc<dyn RpcHandler>, from: NodeId, opening: Bytes, stream: RpcStream) {
-    let back = stream.outgoing.clone();
+    let outgoing = stream.outgoing.clone();
     // Unwind safety: the stream is dropped by the panic, and the handler is already shared with other callers.
     let outcome = AssertUnwindSafe(handler.handle_stream(from, opening, stream)).catch_unwind().await;
     if let Err(error) = outcome.unwrap_or_else(|_| Err(Error::internal("stream handler panicked"))) {
         // Ignore the error if the client has stopped receiving.
-        let _ = back.fail(error).await;
+        let _ = outgoing.fail(error).await;
     }
 }
 

@@ -12,7 +12,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 /// Computes the reference digest of rows, using only the `ports` crate.
-fn digest_of(table: &Table, rows: &[Row]) -> Digest {
+fn reference_digest(table: &Table, rows: &[Row]) -> Digest {
     let mut digest = Digest::default();
     for row in rows {
         let mut canonical = vec![];
@@ -22,12 +22,12 @@ fn digest_of(table: &Table, rows: &[Row]) -> Digest {
     digest
 }
 
-async fn digest_at(world: &Fixture, at: &Replica, range: &KeyRange) -> Result<Digest, atoll_model::Error> {
-    world.begin(Isolation::RepeatableRead).await?.digest(at, range).await
+async fn site_digest(fixture: &Fixture, replica: &Replica, range: &KeyRange) -> Result<Digest, atoll_model::Error> {
+    fixture.begin(Isolation::RepeatableRead).await?.digest(replica, range).await
 }
 
 fn texts() -> Vec<Value> {
-    let nasty = [
+    let edge_cases = [
         "",
         " ",
         "a ",
@@ -45,7 +45,7 @@ fn texts() -> Vec<Value> {
         "🦀",
         "\n\t\r",
     ];
-    nasty.iter().map(|t| text(t)).chain([Value::Text("x".repeat(100_000))]).collect()
+    edge_cases.iter().map(|t| text(t)).chain([Value::Text("x".repeat(100_000))]).collect()
 }
 
 fn numbers(scale: i8, precision: u32) -> Vec<Value> {
@@ -55,7 +55,7 @@ fn numbers(scale: i8, precision: u32) -> Vec<Value> {
 
 /// Returns sample values of every storable type, including those that engines tend to format differently.
 fn samples(special_floats: bool) -> Vec<(SqlType, Vec<Value>)> {
-    let of = |ty: SqlType| SqlType::Array(Box::new(ty));
+    let array_of = |ty: SqlType| SqlType::Array(Box::new(ty));
     let list = |items: Vec<Value>| Value::Array(items);
     let micros = [
         0,
@@ -107,42 +107,46 @@ fn samples(special_floats: bool) -> Vec<(SqlType, Vec<Value>)> {
         ),
         (SqlType::Json, ["{\"b\":1,  \"a\":[]}", "null", "\"ä\\n\""].map(text).to_vec()),
         (SqlType::Jsonb, ["{\"a\": [1, 2.50], \"bb\": null}", "\"x\"", "1.500", "[]"].map(text).to_vec()),
-        (of(SqlType::Bool), vec![list(vec![Value::Bool(true), Value::Null]), list(vec![])]),
+        (array_of(SqlType::Bool), vec![list(vec![Value::Bool(true), Value::Null]), list(vec![])]),
         (
-            of(SqlType::Text),
+            array_of(SqlType::Text),
             vec![list(vec![text("a,b"), text("{\"}"), text("NULL"), text(" "), Value::Null]), list(vec![text("")])],
         ),
-        (of(SqlType::Char(3)), vec![list(vec![text("a"), text("")])]),
-        (of(SqlType::Numeric(None)), vec![list(numbers(10, 38))]),
-        (of(SqlType::Float8), vec![list(vec![Value::Float8(0.1), Value::Float8(1e300)])]),
-        (of(SqlType::Bytea), vec![list(vec![Value::Bytea(vec![0, 92])])]),
-        (of(SqlType::TimestampTz(None)), vec![list(vec![Value::TimestampTz(-1), Value::Null])]),
+        (array_of(SqlType::Char(3)), vec![list(vec![text("a"), text("")])]),
+        (array_of(SqlType::Numeric(None)), vec![list(numbers(10, 38))]),
+        (array_of(SqlType::Float8), vec![list(vec![Value::Float8(0.1), Value::Float8(1e300)])]),
+        (array_of(SqlType::Bytea), vec![list(vec![Value::Bytea(vec![0, 92])])]),
+        (array_of(SqlType::TimestampTz(None)), vec![list(vec![Value::TimestampTz(-1), Value::Null])]),
     ]
 }
 
 /// Checks the digest of one table per type, and of one table with all types. Separate tables are needed because a
 /// single type that the site cannot digest would disable site-side digests for the whole table.
-pub async fn digest_of_every_type(world: &Fixture) -> TestResult {
-    let samples = samples(world.capabilities.special_floats);
+pub async fn digest_of_every_type(fixture: &Fixture) -> TestResult {
+    let samples = samples(fixture.capabilities.special_floats);
     for (ty, values) in &samples {
         let columns = vec![column(1, "id", SqlType::Int4, true), column(2, "v", ty.clone(), false)];
-        let at = world.create(&Arc::new(table("one type", columns, 1, vec![]))).await?;
+        let replica = fixture.create(&Arc::new(table("one type", columns, 1, vec![]))).await?;
         let all: Vec<Row> = std::iter::once(&Value::Null)
             .chain(values)
             .enumerate()
             .map(|(n, v)| vec![Value::Int4(n as i32), v.clone()])
             .collect();
-        world.write(&at, all.iter().cloned().map(RowChange::Insert).collect()).await?;
-        assert_eq!(digest_at(world, &at, &KeyRange::ALL).await?, digest_of(&at.table, &all), "{ty}");
+        fixture.write(&replica, all.iter().cloned().map(RowChange::Insert).collect()).await?;
+        assert_eq!(
+            site_digest(fixture, &replica, &KeyRange::ALL).await?,
+            reference_digest(&replica.table, &all),
+            "{ty}"
+        );
         for row in &all {
             let one = KeyRange::prefix(vec![row[0].clone()]);
             assert_eq!(
-                digest_at(world, &at, &one).await?,
-                digest_of(&at.table, std::slice::from_ref(row)),
+                site_digest(fixture, &replica, &one).await?,
+                reference_digest(&replica.table, std::slice::from_ref(row)),
                 "{ty}: {row:?}"
             );
         }
-        assert_eq!(world.begin(Isolation::RepeatableRead).await?.drift(&at).await?, vec![], "{ty}");
+        assert_eq!(fixture.begin(Isolation::RepeatableRead).await?.drift(&replica).await?, vec![], "{ty}");
     }
     let mut columns = vec![column(1, "id", SqlType::Int4, true)];
     columns.extend(
@@ -151,25 +155,25 @@ pub async fn digest_of_every_type(world: &Fixture) -> TestResult {
             .enumerate()
             .map(|(n, (ty, _))| column(n as u16 + 2, &format!("a \"{n}`"), ty.clone(), n % 2 == 0)),
     );
-    let at = world.create(&Arc::new(table("all types", columns, 1, vec![]))).await?;
+    let replica = fixture.create(&Arc::new(table("all types", columns, 1, vec![]))).await?;
     let nth = |n: usize| {
         std::iter::once(Value::Int4(n as i32)).chain(samples.iter().map(|(_, v)| v[n % v.len()].clone())).collect()
     };
     let all: Vec<Row> = (0..10).map(nth).collect();
-    world.write(&at, all.iter().cloned().map(RowChange::Insert).collect()).await?;
-    assert_eq!(digest_at(world, &at, &KeyRange::ALL).await?, digest_of(&at.table, &all));
-    assert_eq!(world.begin(Isolation::RepeatableRead).await?.drift(&at).await?, vec![]);
+    fixture.write(&replica, all.iter().cloned().map(RowChange::Insert).collect()).await?;
+    assert_eq!(site_digest(fixture, &replica, &KeyRange::ALL).await?, reference_digest(&replica.table, &all));
+    assert_eq!(fixture.begin(Isolation::RepeatableRead).await?.drift(&replica).await?, vec![]);
     Ok(())
 }
 
 /// Checks that the digest detects single-byte changes, and distinguishes NULL, empty strings and column boundaries.
-pub async fn small_changes(world: &Fixture) -> TestResult {
+pub async fn small_changes(fixture: &Fixture) -> TestResult {
     let columns = vec![
         column(1, "id", SqlType::Int4, true),
         column(2, "a", SqlType::Text, false),
         column(3, "b", SqlType::Text, false),
     ];
-    let at = world.create(&Arc::new(table("changes", columns, 1, vec![]))).await?;
+    let replica = fixture.create(&Arc::new(table("changes", columns, 1, vec![]))).await?;
     let row = |a: Value, b: Value| vec![Value::Int4(1), a, b];
     let all = [
         row(Value::Null, Value::Null),
@@ -185,15 +189,15 @@ pub async fn small_changes(world: &Fixture) -> TestResult {
         row(text("a\u{308}"), text("c")),
     ];
     let mut seen: Vec<Digest> = vec![];
-    world.write(&at, vec![RowChange::Insert(all[0].clone())]).await?;
+    fixture.write(&replica, vec![RowChange::Insert(all[0].clone())]).await?;
     for (n, row) in all.iter().enumerate() {
         if n > 0 {
-            let branch = world.begin(Isolation::ReadCommitted).await?;
-            crate::fixture::lock(&*branch, &at, 1).await?;
-            branch.apply(&at, vec![update(all[n - 1].clone(), row.clone())]).await?;
+            let branch = fixture.begin(Isolation::ReadCommitted).await?;
+            crate::fixture::lock(&*branch, &replica, 1).await?;
+            branch.apply(&replica, vec![update(all[n - 1].clone(), row.clone())]).await?;
             branch.commit().await?;
         }
-        let digest = digest_at(world, &at, &KeyRange::ALL).await?;
+        let digest = site_digest(fixture, &replica, &KeyRange::ALL).await?;
         assert!(!seen.contains(&digest), "{row:?} has the digest of another row");
         seen.push(digest);
     }
@@ -201,8 +205,8 @@ pub async fn small_changes(world: &Fixture) -> TestResult {
 }
 
 /// Checks that the digests of ranges add up, and that they reflect the branch's snapshot.
-pub async fn range_digests_add_up(world: &Fixture) -> TestResult {
-    let at = world.accounts(50).await?;
+pub async fn range_digests_add_up(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(50).await?;
     let part = |lower, upper| KeyRange { lower, upper };
     let parts = [
         part(Bound::Unbounded, Bound::Included(key(10))),
@@ -210,30 +214,30 @@ pub async fn range_digests_add_up(world: &Fixture) -> TestResult {
         part(Bound::Excluded(key(10)), Bound::Excluded(key(30))),
         part(Bound::Included(key(30)), Bound::Unbounded),
     ];
-    let branch = world.begin(Isolation::RepeatableRead).await?;
-    let whole = branch.digest(&at, &KeyRange::ALL).await?;
+    let branch = fixture.begin(Isolation::RepeatableRead).await?;
+    let whole = branch.digest(&replica, &KeyRange::ALL).await?;
     let mut sum = Digest::default();
     for range in &parts {
-        sum = sum.plus(branch.digest(&at, range).await?);
+        sum = sum.plus(branch.digest(&replica, range).await?);
     }
     assert_eq!((sum, whole.rows), (whole, 50));
-    world.write(&at, vec![insert(51, "51@x", 1)]).await?;
-    assert_eq!(branch.digest(&at, &KeyRange::ALL).await?, whole);
+    fixture.write(&replica, vec![insert(51, "51@x", 1)]).await?;
+    assert_eq!(branch.digest(&replica, &KeyRange::ALL).await?, whole);
     let mut all: Vec<Row> = (1..=50).map(|n| account(n, &format!("{n}@x"), 100)).collect();
-    assert_eq!(whole, digest_of(&at.table, &all));
+    assert_eq!(whole, reference_digest(&replica.table, &all));
     all.push(account(51, "51@x", 1));
-    assert_eq!(digest_at(world, &at, &KeyRange::ALL).await?, digest_of(&at.table, &all));
+    assert_eq!(site_digest(fixture, &replica, &KeyRange::ALL).await?, reference_digest(&replica.table, &all));
     // A transaction's digest includes its own writes.
-    let branch = world.begin(Isolation::ReadCommitted).await?;
-    branch.apply(&at, vec![insert(52, "52@x", 2)]).await?;
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
+    branch.apply(&replica, vec![insert(52, "52@x", 2)]).await?;
     all.push(account(52, "52@x", 2));
-    assert_eq!(branch.digest(&at, &KeyRange::ALL).await?, digest_of(&at.table, &all));
+    assert_eq!(branch.digest(&replica, &KeyRange::ALL).await?, reference_digest(&replica.table, &all));
     Ok(())
 }
 
 /// Checks that no schema drift is reported for a new table with every kind of index and constraint that is created at a
 /// site.
-pub async fn no_drift(world: &Fixture) -> TestResult {
+pub async fn no_drift(fixture: &Fixture) -> TestResult {
     let columns = vec![
         column(1, "a", SqlType::Text, true),
         column(2, "b", SqlType::Int8, true),
@@ -242,9 +246,9 @@ pub async fn no_drift(world: &Fixture) -> TestResult {
     ];
     let indexes = vec![index(1, "u", &[4, 3], true), index(2, "i", &[3, 2], false), index(3, "j", &[3], false)];
     let table = Arc::new(table("drifting", columns, 2, indexes));
-    let at = world.create(&table).await?;
-    let branch = world.begin(Isolation::RepeatableRead).await?;
-    assert_eq!(branch.drift(&replica(&table, 0, at.site)).await?, vec![]);
+    let created = fixture.create(&table).await?;
+    let branch = fixture.begin(Isolation::RepeatableRead).await?;
+    assert_eq!(branch.drift(&replica(&table, 0, created.site)).await?, vec![]);
     Ok(())
 }
 
@@ -252,7 +256,7 @@ pub async fn no_drift(world: &Fixture) -> TestResult {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn digests_rows_too_large_for_the_server() -> TestResult {
     let server = Maria::start_with(&["max_allowed_packet=1M"]).await?;
-    let site = mysql(1, &server.url(&server.database().await?), &[])?;
+    let site = mysql(1, &server.url(&server.create_database().await?), &[])?;
     let columns = vec![column(1, "id", SqlType::Int4, true), column(2, "b", SqlType::Bytea, false)];
     let table = Arc::new(table("large", columns, 1, vec![]));
     let at = replica(&table, 0, site.id());
@@ -263,6 +267,6 @@ async fn digests_rows_too_large_for_the_server() -> TestResult {
     branch.apply(&at, vec![RowChange::Insert(row.clone())]).await?;
     branch.commit().await?;
     let branch = begin(&site, Isolation::RepeatableRead).await?;
-    assert_eq!(branch.digest(&at, &KeyRange::ALL).await?, digest_of(&table, &[row]));
+    assert_eq!(branch.digest(&at, &KeyRange::ALL).await?, reference_digest(&table, &[row]));
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Tests of features specific to embedded sites: preparing node metadata with a transaction, and fencing by coordinator
 //! epoch.
 
-use crate::fixture::{TestResult, accounts, begin, failure, full_scan, insert, replica, rows};
+use crate::fixture::{TestResult, accounts, begin, error_kind_of, full_scan, insert, replica, rows};
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_model::{ErrorKind, Result, SiteId};
 use atoll_ports::site::{Branch, FinishOutcome, Isolation, Meta, ParticipantId, PreparedName};
@@ -30,23 +30,23 @@ async fn next_coordinator_finishes_in_doubt_transactions() -> TestResult {
     branch.apply(&at, vec![insert(1, "1@x", 1)]).await?;
     meta(&*branch)?.put(b"own", Some(b"value".to_vec()));
     branch.prepare(&name).await?;
-    let late = begin(&first, Isolation::ReadCommitted).await?;
-    late.apply(&at, vec![insert(2, "2@x", 1)]).await?;
+    let stale_branch = begin(&first, Isolation::ReadCommitted).await?;
+    stale_branch.apply(&at, vec![insert(2, "2@x", 1)]).await?;
     engine.admit(2).await?;
-    assert_eq!(failure(late.commit().await), Some(ErrorKind::CoordinatorChanged));
-    assert_eq!(failure(first.finish(&name, false).await), Some(ErrorKind::CoordinatorChanged));
-    assert_eq!(failure(engine.admit(1).await), Some(ErrorKind::CoordinatorChanged));
-    drop((branch, late, first, engine));
+    assert_eq!(error_kind_of(stale_branch.commit().await), Some(ErrorKind::CoordinatorChanged));
+    assert_eq!(error_kind_of(first.finish(&name, false).await), Some(ErrorKind::CoordinatorChanged));
+    assert_eq!(error_kind_of(engine.admit(1).await), Some(ErrorKind::CoordinatorChanged));
+    drop((branch, stale_branch, first, engine));
 
     let engine = open(dir.path())?;
     let second = engine.site_for_epoch(SiteId(1), 2)?;
     let prepared = second.prepared().await?;
-    assert!(prepared.len() == 1 && prepared[0].name == name && prepared[0].since > Some(0), "{prepared:?}");
+    assert!(prepared.len() == 1 && prepared[0].name == name && prepared[0].prepared_at > Some(0), "{prepared:?}");
     let branch = begin(&second, Isolation::ReadCommitted).await?;
-    assert_eq!(failure(branch.apply(&at, vec![insert(1, "2@x", 1)]).await), Some(ErrorKind::LockTimeout));
+    assert_eq!(error_kind_of(branch.apply(&at, vec![insert(1, "2@x", 1)]).await), Some(ErrorKind::LockTimeout));
     assert!(meta(&*branch)?.get(b"own")?.is_none());
     drop(branch);
-    assert_eq!(second.finish(&name, true).await?, FinishOutcome::Now);
+    assert_eq!(second.finish(&name, true).await?, FinishOutcome::Resolved);
     let branch = begin(&second, Isolation::ReadCommitted).await?;
     assert_eq!(rows(&*branch, &at, full_scan(&at)).await?.len(), 1);
     assert_eq!(meta(&*branch)?.get(b"own")?.as_deref(), Some(b"value".as_slice()));

@@ -2,8 +2,8 @@
 //! state the cause. `faults_postgres` and `faults_mysql` run them on their servers.
 
 use crate::fixture::{
-    LOCK_TIMEOUT, TestResult, account, accounts, begin, column, count, definition, failure, full_scan, insert, key,
-    lock, replica, rows, set, table,
+    LOCK_TIMEOUT, TestResult, account, accounts, begin, column, count, definition, error_kind_of, full_scan, insert,
+    key, lock, replica, rows, set_balance, table,
 };
 use atoll_adapters::site::{check_tls_files, open_database};
 use atoll_model::{ErrorKind, FragmentId, Outcome, SiteEngine, SiteId, SqlType, Value};
@@ -37,14 +37,14 @@ pub async fn create_accounts_with_domain(
     Ok(at)
 }
 
-pub async fn read_first_account(site: &Arc<dyn Site>, at: &Replica) -> atoll_model::Result<bool> {
-    Ok(begin(site, Isolation::ReadCommitted).await?.get(at, &key(1)).await?.is_some())
+pub async fn read_first_account(site: &Arc<dyn Site>, replica: &Replica) -> atoll_model::Result<bool> {
+    Ok(begin(site, Isolation::ReadCommitted).await?.get(replica, &key(1)).await?.is_some())
 }
 
 /// Waits until the site is available again.
-pub async fn wait_until_available(site: &Arc<dyn Site>, at: &Replica) -> TestResult {
+pub async fn wait_until_available(site: &Arc<dyn Site>, replica: &Replica) -> TestResult {
     let deadline = Instant::now() + Duration::from_secs(20);
-    while let Err(error) = read_first_account(site, at).await {
+    while let Err(error) = read_first_account(site, replica).await {
         assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
         if Instant::now() > deadline {
             return Err(error.into());
@@ -58,21 +58,21 @@ pub async fn wait_until_available(site: &Arc<dyn Site>, at: &Replica) -> TestRes
 /// client may see any of their errors.
 pub async fn all_operations_report_crash(site: &Arc<dyn Site>, crash: impl FnOnce()) -> TestResult {
     // More data than the two pages that a scan buffers.
-    let at = create_accounts_with_domain(site, 50_000, &"x".repeat(400)).await?;
+    let replica = create_accounts_with_domain(site, 50_000, &"x".repeat(400)).await?;
     let mut readers = vec![];
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
         let reader = begin(site, isolation).await?;
-        let mut scan = reader.scan(&at, full_scan(&at))?;
+        let mut scan = reader.scan(&replica, full_scan(&replica))?;
         scan.next().await.ok_or("rows")??;
         readers.push((isolation, reader, scan));
     }
     crash();
     for (isolation, reader, scan) in readers {
         let errors = [
-            failure(scan.try_collect::<Vec<_>>().await),
-            failure(rows(&*reader, &at, full_scan(&at)).await),
-            failure(reader.get(&at, &key(1)).await),
-            failure(reader.commit().await),
+            error_kind_of(scan.try_collect::<Vec<_>>().await),
+            error_kind_of(rows(&*reader, &replica, full_scan(&replica)).await),
+            error_kind_of(reader.get(&replica, &key(1)).await),
+            error_kind_of(reader.commit().await),
         ];
         assert_eq!(errors, [Some(ErrorKind::SiteUnavailable); 4], "{isolation:?}");
     }
@@ -84,13 +84,13 @@ pub async fn wrong_address(site: &Arc<dyn Site>, expected_text: &str) {
     let at = replica(&accounts(), 0, site.id());
     // The first attempt detects the failure, and later ones get the recorded error.
     for _ in 0..3 {
-        let began = Instant::now();
+        let start = Instant::now();
         let error = read_first_account(site, &at).await.expect_err(expected_text);
         assert_eq!(error.kind(), ErrorKind::SiteUnavailable, "{error:?}");
         assert!(error.message().contains("site \"site1\" is unavailable"), "{error}");
         assert!(error.message().contains(expected_text), "{error}");
         assert!(!format!("{error:?} {site:?}").contains("wrong-one"), "the error reveals the password: {error:?}");
-        assert!(began.elapsed() < Duration::from_secs(2));
+        assert!(start.elapsed() < Duration::from_secs(2));
     }
 }
 
@@ -98,129 +98,132 @@ pub async fn wrong_address(site: &Arc<dyn Site>, expected_text: &str) {
 pub async fn unresponsive_host(
     open: impl FnOnce(SocketAddr, &[(&str, &str)]) -> atoll_model::Result<Arc<dyn Site>>,
 ) -> TestResult {
-    let silent = TcpListener::bind("127.0.0.1:0").await?;
-    let site = open(silent.local_addr()?, &[("connect_timeout", "300ms")])?;
+    let silent_listener = TcpListener::bind("127.0.0.1:0").await?;
+    let site = open(silent_listener.local_addr()?, &[("connect_timeout", "300ms")])?;
     let at = replica(&accounts(), 0, SiteId(1));
     for limit in [1000, 50, 50] {
-        let began = Instant::now();
-        assert_eq!(failure(read_first_account(&site, &at).await), Some(ErrorKind::SiteUnavailable));
-        assert!(began.elapsed() < Duration::from_millis(limit), "{:?}", began.elapsed());
+        let start = Instant::now();
+        assert_eq!(error_kind_of(read_first_account(&site, &at).await), Some(ErrorKind::SiteUnavailable));
+        assert!(start.elapsed() < Duration::from_millis(limit), "{:?}", start.elapsed());
     }
     Ok(())
 }
 
 /// Checks that a crash fails scans and writers, but preserves prepared transactions.
-pub async fn crash_in_the_middle<S>(
+pub async fn crash_during_transactions<S>(
     site: &Arc<dyn Site>,
     server: &mut S,
     crash: impl FnOnce(&mut S),
-    start_again: impl AsyncFnOnce(&mut S) -> io::Result<()>,
+    restart: impl AsyncFnOnce(&mut S) -> io::Result<()>,
 ) -> TestResult {
     // More data than the two pages that a scan buffers.
-    let at = create_accounts_with_domain(site, 50_000, &"x".repeat(400)).await?;
+    let replica = create_accounts_with_domain(site, 50_000, &"x".repeat(400)).await?;
     let gid = PreparedName::new("atoll_crash:1")?;
     let prepared = begin(site, Isolation::ReadCommitted).await?;
-    prepared.apply(&at, vec![insert(-1, "prepared", 1)]).await?;
+    prepared.apply(&replica, vec![insert(-1, "prepared", 1)]).await?;
     prepared.prepare(&gid).await?;
 
     let reader = begin(site, Isolation::ReadCommitted).await?;
-    let mut scan = reader.scan(&at, full_scan(&at))?;
+    let mut scan = reader.scan(&replica, full_scan(&replica))?;
     scan.next().await.ok_or("rows")??;
     let writer = begin(site, Isolation::ReadCommitted).await?;
-    writer.apply(&at, vec![insert(-2, "lost", 1)]).await?;
+    writer.apply(&replica, vec![insert(-2, "lost", 1)]).await?;
     crash(server);
 
-    let mut ended = None;
+    let mut scan_error = None;
     while let Some(batch) = scan.next().await {
         if let Err(error) = batch {
-            ended = Some(error.kind());
+            scan_error = Some(error.kind());
             break;
         }
     }
-    assert_eq!(ended, Some(ErrorKind::SiteUnavailable), "a truncated scan must fail");
+    assert_eq!(scan_error, Some(ErrorKind::SiteUnavailable), "a truncated scan must fail");
     // The commit cannot have succeeded, but the client may report its outcome as unknown.
-    let lost = writer.commit().await.expect_err("the server has crashed");
-    assert!(lost.outcome() == Outcome::Indeterminate || lost.kind() == ErrorKind::SiteUnavailable, "{lost:?}");
-    let began = Instant::now();
+    let commit_error = writer.commit().await.expect_err("the server has crashed");
+    assert!(
+        commit_error.outcome() == Outcome::Indeterminate || commit_error.kind() == ErrorKind::SiteUnavailable,
+        "{commit_error:?}"
+    );
+    let start = Instant::now();
     for _ in 0..5 {
-        assert_eq!(failure(read_first_account(site, &at).await), Some(ErrorKind::SiteUnavailable));
-        assert_eq!(failure(site.in_doubt().await), Some(ErrorKind::SiteUnavailable));
-        assert_eq!(failure(site.finish(&gid, true).await), Some(ErrorKind::SiteUnavailable));
-        assert_eq!(failure(site.purge(FragmentId(1)).await), Some(ErrorKind::SiteUnavailable));
+        assert_eq!(error_kind_of(read_first_account(site, &replica).await), Some(ErrorKind::SiteUnavailable));
+        assert_eq!(error_kind_of(site.in_doubt().await), Some(ErrorKind::SiteUnavailable));
+        assert_eq!(error_kind_of(site.finish(&gid, true).await), Some(ErrorKind::SiteUnavailable));
+        assert_eq!(error_kind_of(site.purge(FragmentId(1)).await), Some(ErrorKind::SiteUnavailable));
     }
-    assert!(began.elapsed() < Duration::from_secs(3));
+    assert!(start.elapsed() < Duration::from_secs(3));
 
-    start_again(server).await?;
-    wait_until_available(site, &at).await?;
+    restart(server).await?;
+    wait_until_available(site, &replica).await?;
     // The prepared transaction and its locks have survived.
     let deadline = Instant::now() + Duration::from_secs(10);
-    let found = loop {
+    let in_doubt = loop {
         match site.in_doubt().await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(Duration::from_millis(20)).await,
-            found => break found?,
+            in_doubt => break in_doubt?,
         }
     };
-    assert_eq!(found, std::slice::from_ref(&gid));
+    assert_eq!(in_doubt, std::slice::from_ref(&gid));
     let other = begin(site, Isolation::ReadCommitted).await?;
-    assert!(other.apply(&at, vec![insert(-1, "other", 1)]).await.is_err());
+    assert!(other.apply(&replica, vec![insert(-1, "other", 1)]).await.is_err());
     other.rollback();
-    assert_eq!(site.finish(&gid, true).await?, FinishOutcome::Now);
+    assert_eq!(site.finish(&gid, true).await?, FinishOutcome::Resolved);
     let reader = begin(site, Isolation::ReadCommitted).await?;
-    assert_eq!(count(&*reader, &at, full_scan(&at)).await?, 50_001);
-    assert_eq!(reader.get(&at, &key(-2)).await?, None);
+    assert_eq!(count(&*reader, &replica, full_scan(&replica)).await?, 50_001);
+    assert_eq!(reader.get(&replica, &key(-2)).await?, None);
     Ok(())
 }
 
 /// Takes both connections of a pool of two with a `pool_timeout` of 100 ms, and checks that a third branch is rejected.
-pub async fn exhaust_pool(site: &Arc<dyn Site>, at: &Replica) -> CheckResult<[Arc<dyn Branch>; 2]> {
+pub async fn exhaust_pool(site: &Arc<dyn Site>, replica: &Replica) -> CheckResult<[Arc<dyn Branch>; 2]> {
     let (a, b) = (begin(site, Isolation::ReadCommitted).await?, begin(site, Isolation::ReadCommitted).await?);
-    lock(&*a, at, 1).await?;
-    lock(&*b, at, 2).await?;
-    let began = Instant::now();
-    let rejected = read_first_account(site, at).await.expect_err("both connections are in use");
-    assert_eq!(rejected.kind(), ErrorKind::TooManyConnections);
-    assert!(rejected.message().contains("all 2 connections to site \"site1\""), "{rejected}");
-    assert!((100..2000).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
+    lock(&*a, replica, 1).await?;
+    lock(&*b, replica, 2).await?;
+    let start = Instant::now();
+    let pool_error = read_first_account(site, replica).await.expect_err("both connections are in use");
+    assert_eq!(pool_error.kind(), ErrorKind::TooManyConnections);
+    assert!(pool_error.message().contains("all 2 connections to site \"site1\""), "{pool_error}");
+    assert!((100..2000).contains(&start.elapsed().as_millis()), "{:?}", start.elapsed());
     // Control requests use separate connections, so they do not wait for the main pool.
     assert!(site.in_doubt().await?.is_empty());
     Ok([a, b])
 }
 
 /// Runs many branches in sequence and ends them in different ways. Returns how many failed to get their lock.
-pub async fn end_branches_in_every_way(site: &Arc<dyn Site>, at: &Replica) -> CheckResult<usize> {
-    let mut rejected = 0;
+pub async fn end_branches_in_every_way(site: &Arc<dyn Site>, replica: &Replica) -> CheckResult<usize> {
+    let mut lock_failures = 0;
     for n in 0..50 {
         let branch = begin(site, Isolation::ReadCommitted).await?;
         match n % 5 {
-            0 => rejected += usize::from(lock(&*branch, at, 1).await.is_err()),
-            1 => drop(branch.apply(at, vec![insert(1, "taken", 1)]).await),
+            0 => lock_failures += usize::from(lock(&*branch, replica, 1).await.is_err()),
+            1 => drop(branch.apply(replica, vec![insert(1, "taken", 1)]).await),
             2 => branch.commit().await.map(|_| ())?,
-            3 => drop(branch.scan(at, full_scan(at))?.next().await),
-            _ => drop(tokio::time::timeout(Duration::ZERO, branch.get(at, &key(1))).await),
+            3 => drop(branch.scan(replica, full_scan(replica))?.next().await),
+            _ => drop(tokio::time::timeout(Duration::ZERO, branch.get(replica, &key(1))).await),
         }
     }
-    Ok(rejected)
+    Ok(lock_failures)
 }
 
 /// Checks that an abandoned statement is cancelled at the site and releases its locks.
 pub async fn abandoned_statement_is_cancelled(
     site: &Arc<dyn Site>,
-    waits: impl AsyncFn() -> CheckResult<i64>,
+    count_lock_waits: impl AsyncFn() -> CheckResult<i64>,
 ) -> TestResult {
-    let at = create_accounts(site, 3).await?;
+    let replica = create_accounts(site, 3).await?;
     let holder = begin(site, Isolation::ReadCommitted).await?;
-    lock(&*holder, &at, 1).await?;
+    lock(&*holder, &replica, 1).await?;
     let long_timeout = BranchOptions { lock_timeout: Duration::from_secs(60), ..BranchOptions::default() };
-    let waiting = site.begin(long_timeout).await?;
-    lock(&*waiting, &at, 2).await?;
-    assert!(tokio::time::timeout(LOCK_TIMEOUT, lock(&*waiting, &at, 1)).await.is_err());
-    waiting.rollback();
+    let waiter = site.begin(long_timeout).await?;
+    lock(&*waiter, &replica, 2).await?;
+    assert!(tokio::time::timeout(LOCK_TIMEOUT, lock(&*waiter, &replica, 1)).await.is_err());
+    waiter.rollback();
     let next = site.begin(long_timeout).await?;
-    tokio::time::timeout(Duration::from_secs(5), lock(&*next, &at, 2)).await??;
+    tokio::time::timeout(Duration::from_secs(5), lock(&*next, &replica, 2)).await??;
     next.rollback();
-    drop(waiting);
+    drop(waiter);
     let deadline = Instant::now() + Duration::from_secs(5);
-    while waits().await? > 0 {
+    while count_lock_waits().await? > 0 {
         assert!(Instant::now() < deadline, "the statement is still waiting at the site");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -230,28 +233,28 @@ pub async fn abandoned_statement_is_cancelled(
 /// Checks that a commit whose acknowledgement is lost has an unknown outcome.
 pub async fn lost_during_commit(
     [commit, prepare]: [&'static str; 2],
-    behind_proxy: impl AsyncFn(&'static str) -> CheckResult<(Arc<dyn Site>, Arc<AtomicBool>)>,
+    open_behind_proxy: impl AsyncFn(&'static str) -> CheckResult<(Arc<dyn Site>, Arc<AtomicBool>)>,
 ) -> TestResult {
-    let lost_while = async |command| {
-        let (site, armed) = behind_proxy(command).await?;
-        let at = create_accounts(&site, 1).await?;
+    let begin_with_armed_proxy = async |command| {
+        let (site, armed) = open_behind_proxy(command).await?;
+        let replica = create_accounts(&site, 1).await?;
         let branch = begin(&site, Isolation::ReadCommitted).await?;
-        branch.apply(&at, vec![insert(100, "100@x", 1)]).await?;
+        branch.apply(&replica, vec![insert(100, "100@x", 1)]).await?;
         armed.store(true, Ordering::Relaxed);
         CheckResult::Ok((branch, site))
     };
-    let (branch, _) = lost_while(commit).await?;
+    let (branch, _) = begin_with_armed_proxy(commit).await?;
     let error = branch.commit().await.expect_err("the response is lost");
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::StatementCompletionUnknown, Outcome::Indeterminate));
 
     // With two-phase commit, the site can be queried for the prepared transaction.
-    let (branch, site) = lost_while(prepare).await?;
+    let (branch, site) = begin_with_armed_proxy(prepare).await?;
     let gid = PreparedName::new("atoll_lost:1")?;
-    assert_eq!(failure(branch.prepare(&gid).await), Some(ErrorKind::SiteUnavailable));
+    assert_eq!(error_kind_of(branch.prepare(&gid).await), Some(ErrorKind::SiteUnavailable));
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
         match site.in_doubt().await {
-            Ok(found) if found == [gid.clone()] => break,
+            Ok(in_doubt) if in_doubt == [gid.clone()] => break,
             other => assert!(Instant::now() < deadline, "{other:?}"),
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -262,7 +265,7 @@ pub async fn lost_during_commit(
 }
 
 /// Returns a replica that adopts an existing table with two columns.
-pub fn adopted(site: SiteId, name: &str, ty: SqlType) -> Replica {
+pub fn adopted_replica(site: SiteId, name: &str, ty: SqlType) -> Replica {
     let columns = vec![column(1, "id", SqlType::Int4, true), column(2, "x", ty, false)];
     let mut table = table("adopted", columns, 1, vec![]);
     table.fragments[0].adopted.insert(site, name.into());
@@ -271,38 +274,46 @@ pub fn adopted(site: SiteId, name: &str, ty: SqlType) -> Replica {
 
 /// Checks that a value that Atoll cannot represent, in row 2 of an adopted table, fails reads of that row but not of
 /// row 3.
-pub async fn unreadable_value(site: &Arc<dyn Site>, at: &Replica, kind: ErrorKind, case: &str) -> TestResult {
+pub async fn unreadable_value(site: &Arc<dyn Site>, replica: &Replica, kind: ErrorKind, case: &str) -> TestResult {
     let branch = begin(site, Isolation::ReadCommitted).await?;
-    branch.define(at, None).await?;
-    let mark = branch.savepoint();
-    assert_eq!(failure(rows(&*branch, at, full_scan(at)).await), Some(kind), "{case}");
-    branch.rollback_to(mark);
-    assert_eq!(failure(branch.get(at, &key(2)).await), Some(kind), "{case}");
-    branch.rollback_to(mark);
-    assert_eq!(branch.get(at, &key(3)).await?, Some(vec![Value::Int4(3), Value::Null]));
+    branch.define(replica, None).await?;
+    let savepoint = branch.savepoint();
+    assert_eq!(error_kind_of(rows(&*branch, replica, full_scan(replica)).await), Some(kind), "{case}");
+    branch.rollback_to(savepoint);
+    assert_eq!(error_kind_of(branch.get(replica, &key(2)).await), Some(kind), "{case}");
+    branch.rollback_to(savepoint);
+    assert_eq!(branch.get(replica, &key(3)).await?, Some(vec![Value::Int4(3), Value::Null]));
     Ok(())
 }
 
 /// Returns the error kind and detail if the table cannot be adopted.
-pub async fn adoption_error(site: &Arc<dyn Site>, at: &Replica) -> atoll_model::Result<Option<(ErrorKind, String)>> {
-    let error = begin(site, Isolation::ReadCommitted).await?.define(at, None).await.err();
+pub async fn expect_remote_error(
+    site: &Arc<dyn Site>,
+    replica: &Replica,
+) -> atoll_model::Result<Option<(ErrorKind, String)>> {
+    let error = begin(site, Isolation::ReadCommitted).await?.define(replica, None).await.err();
     Ok(error.and_then(|e| Some((e.kind(), e.detail_text()?.to_owned()))))
 }
 
 /// Checks that a site is down until its root certificate file exists. CREATE SITE reports the missing file, but opening
 /// the site still succeeds.
-pub async fn missing_root_certificate(engine: SiteEngine, url: &str, authority: &Path, named: &Path) -> TestResult {
-    std::fs::remove_file(named)?;
-    let file = named.display().to_string();
+pub async fn missing_root_certificate(
+    engine: SiteEngine,
+    url: &str,
+    ca_file: &Path,
+    configured_path: &Path,
+) -> TestResult {
+    std::fs::remove_file(configured_path)?;
+    let file = configured_path.display().to_string();
     let definition = definition(engine, 1, url, &[]);
-    let rejected = check_tls_files(&definition).expect_err("the file does not exist");
-    assert_eq!(rejected.kind(), ErrorKind::InvalidParameterValue);
-    assert!(rejected.message().contains(&file), "{rejected}");
+    let file_error = check_tls_files(&definition).expect_err("the file does not exist");
+    assert_eq!(file_error.kind(), ErrorKind::InvalidParameterValue);
+    assert!(file_error.message().contains(&file), "{file_error}");
     let site = open_database(&definition, None)?;
     let error = site.in_doubt().await.expect_err("the file does not exist");
     assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
     assert!(error.message().contains(&file), "{error}");
-    std::fs::copy(authority, named)?;
+    std::fs::copy(ca_file, configured_path)?;
     let deadline = Instant::now() + Duration::from_secs(20);
     while let Err(error) = site.in_doubt().await {
         assert!(Instant::now() < deadline, "{error}");
@@ -315,20 +326,20 @@ pub async fn missing_root_certificate(engine: SiteEngine, url: &str, authority: 
 pub async fn foreign_tables_are_not_taken_over(
     site: &Arc<dyn Site>,
     other: &Arc<dyn Site>,
-    key_in: impl AsyncFn(&str) -> CheckResult<i64>,
+    read_key_from_table: impl AsyncFn(&str) -> CheckResult<i64>,
 ) -> TestResult {
-    let at = create_accounts(site, 1).await?;
+    let replica = create_accounts(site, 1).await?;
     let branch = begin(site, Isolation::ReadCommitted).await?;
-    assert_eq!(failure(branch.define(&at, None).await), Some(ErrorKind::DuplicateTable));
+    assert_eq!(error_kind_of(branch.define(&replica, None).await), Some(ErrorKind::DuplicateTable));
     branch.rollback();
     let branch = begin(other, Isolation::ReadCommitted).await?;
-    branch.define(&at, None).await?;
-    branch.apply(&at, vec![insert(7, "7@x", 1)]).await?;
+    branch.define(&replica, None).await?;
+    branch.apply(&replica, vec![insert(7, "7@x", 1)]).await?;
     branch.commit().await?;
-    assert_eq!(key_in(&format!("f{}", at.fragment)).await?, 7);
-    other.purge(at.fragment).await?;
+    assert_eq!(read_key_from_table(&format!("f{}", replica.fragment)).await?, 7);
+    other.purge(replica.fragment).await?;
     assert!(
-        read_first_account(site, &at).await.is_ok_and(|found| !found),
+        read_first_account(site, &replica).await.is_ok_and(|found| !found),
         "the table should still exist, without a row for this key"
     );
     Ok(())
@@ -336,29 +347,29 @@ pub async fn foreign_tables_are_not_taken_over(
 
 /// Checks that connections that break while idle are not reused.
 pub async fn broken_connections(site: &Arc<dyn Site>, kill_all: impl AsyncFn() -> CheckResult<i64>) -> TestResult {
-    let at = create_accounts(site, 3).await?;
+    let replica = create_accounts(site, 3).await?;
     let kill = async || {
         assert!(kill_all().await? > 0);
         tokio::time::sleep(Duration::from_millis(50)).await;
         TestResult::Ok(())
     };
     for _ in 0..5 {
-        assert!(read_first_account(site, &at).await?);
+        assert!(read_first_account(site, &replica).await?);
         kill().await?;
     }
     // A connection that breaks during a transaction fails it.
     let branch = begin(site, Isolation::ReadCommitted).await?;
-    set(&*branch, &at, 1, 5).await?;
+    set_balance(&*branch, &replica, 1, 5).await?;
     kill().await?;
-    assert_eq!(failure(set(&*branch, &at, 2, 5).await), Some(ErrorKind::SiteUnavailable));
+    assert_eq!(error_kind_of(set_balance(&*branch, &replica, 2, 5).await), Some(ErrorKind::SiteUnavailable));
     assert!(branch.commit().await.is_err());
     let reader = begin(site, Isolation::ReadCommitted).await?;
-    assert_eq!(reader.get(&at, &key(1)).await?, Some(account(1, "1@x", 100)));
+    assert_eq!(reader.get(&replica, &key(1)).await?, Some(account(1, "1@x", 100)));
     Ok(())
 }
 
 /// A CA certificate that has not signed any other certificate.
-pub const OTHER_AUTHORITY: &str = "-----BEGIN CERTIFICATE-----\n\
+pub const UNRELATED_CA_CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----\n\
 MIIBjzCCATWgAwIBAgIUcUid4le6FB/+/hwVsDwP74SlTzUwCgYIKoZIzj0EAwIw\n\
 HDEaMBgGA1UEAwwRYW5vdGhlciBhdXRob3JpdHkwIBcNMjYxMTIxMTUzNDMxWhgP\n\
 MjEyNjEwMjgxNTM0MzFaMBwxGjAYBgNVBAMMEWFub3RoZXIgYXV0aG9yaXR5MFkw\n\

@@ -1,15 +1,15 @@
 //! Tests of network faults at a MariaDB or MySQL server, and of objects that its non-transactional DDL leaves behind.
 
 use crate::faults::{
-    self, CheckResult, OTHER_AUTHORITY, adopted, all_operations_report_crash, create_accounts,
+    self, CheckResult, UNRELATED_CA_CERTIFICATE, adopted_replica, all_operations_report_crash, create_accounts,
     missing_root_certificate, read_first_account,
 };
 use crate::fixture::{
-    TestResult, account, accounts, begin, count, failure, full_scan, index, insert, key, lock, mysql, replica, rows,
-    set,
+    TestResult, account, accounts, begin, count, error_kind_of, full_scan, index, insert, key, lock, mysql, replica,
+    rows, set_balance,
 };
 use crate::maria::Maria;
-use crate::proxy::{cutting_proxy, is_mariadb_response_complete};
+use crate::proxy::{is_mariadb_response_complete, response_dropping_proxy};
 use atoll_e2e::mariadb::MariaDb;
 use atoll_model::{ErrorKind, IndexId, Outcome, SiteEngine, SqlType, Value};
 use atoll_ports::site::{FinishOutcome, Isolation, PreparedName, Replica, RowChange, Site};
@@ -20,17 +20,17 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
 /// Counts Atoll's connections, excluding the test's own.
-const CONNECTIONS: &str =
+const COUNT_CONNECTIONS_SQL: &str =
     "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID() AND USER = 'app'";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_connection_errors() -> TestResult {
     let server = Maria::start().await?;
-    let closed = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
+    let closed_address = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
     for (url, expected_text) in [
         (server.url("app").replace("s3cret", "wrong-one"), "Access denied for user 'app'"),
         (server.url("nowhere"), "Unknown database 'nowhere'"),
-        (format!("mysql://app:wrong-one@{closed}/d"), "refused"),
+        (format!("mysql://app:wrong-one@{closed_address}/d"), "refused"),
         (format!("{}?sslmode=require", server.url("app")), "TLS"),
     ] {
         faults::wrong_address(&mysql(1, &url, &[])?, expected_text).await;
@@ -48,7 +48,7 @@ async fn crash_fails_operations_but_keeps_prepared_transactions() -> TestResult 
     let mut server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
     let start_again = async |server: &mut MariaDb| tokio::task::block_in_place(|| server.start_again());
-    faults::crash_in_the_middle(&site, &mut server.server, MariaDb::crash, start_again).await
+    faults::crash_during_transactions(&site, &mut server.server, MariaDb::crash, start_again).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -63,22 +63,22 @@ async fn all_scans_report_a_crash() -> TestResult {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finishes_transaction_prepared_by_another_process() -> TestResult {
     let server = Maria::start().await?;
-    let one = mysql(1, &server.url("app"), &[("pool_size", "1"), ("pool_timeout", "5s")])?;
+    let preparing_site = mysql(1, &server.url("app"), &[("pool_size", "1"), ("pool_timeout", "5s")])?;
     let other = mysql(1, &server.url("app"), &[])?;
-    let at = create_accounts(&one, 3).await?;
-    let (keep, undo) = (PreparedName::new("atoll_other:1")?, PreparedName::new("atoll_other:2")?);
-    for (name, commit, id) in [(&keep, true, 7), (&undo, false, 8)] {
-        let branch = begin(&one, Isolation::ReadCommitted).await?;
-        branch.apply(&at, vec![insert(id, &format!("{id}@x"), 1)]).await?;
+    let replica = create_accounts(&preparing_site, 3).await?;
+    let (to_commit, to_roll_back) = (PreparedName::new("atoll_other:1")?, PreparedName::new("atoll_other:2")?);
+    for (name, commit, id) in [(&to_commit, true, 7), (&to_roll_back, false, 8)] {
+        let branch = begin(&preparing_site, Isolation::ReadCommitted).await?;
+        branch.apply(&replica, vec![insert(id, &format!("{id}@x"), 1)]).await?;
         branch.prepare(name).await?;
         assert_eq!(other.in_doubt().await?, std::slice::from_ref(name));
-        assert_eq!(other.finish(name, commit).await?, FinishOutcome::Now);
+        assert_eq!(other.finish(name, commit).await?, FinishOutcome::Resolved);
         assert_eq!(other.finish(name, commit).await?, FinishOutcome::Missing);
-        assert!(one.in_doubt().await?.is_empty());
-        assert_eq!(one.finish(name, commit).await?, FinishOutcome::Missing);
+        assert!(preparing_site.in_doubt().await?.is_empty());
+        assert_eq!(preparing_site.finish(name, commit).await?, FinishOutcome::Missing);
         // The pool's only connection is available again.
-        let reader = begin(&one, Isolation::ReadCommitted).await?;
-        assert_eq!(reader.get(&at, &key(id)).await?.is_some(), commit);
+        let reader = begin(&preparing_site, Isolation::ReadCommitted).await?;
+        assert_eq!(reader.get(&replica, &key(id)).await?.is_some(), commit);
     }
     Ok(())
 }
@@ -87,19 +87,19 @@ async fn finishes_transaction_prepared_by_another_process() -> TestResult {
 async fn exhausted_pool_rejects_and_recovers() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[("pool_size", "2"), ("pool_timeout", "100ms")])?;
-    let at = create_accounts(&site, 3).await?;
-    let [a, b] = faults::exhaust_pool(&site, &at).await?;
+    let replica = create_accounts(&site, 3).await?;
+    let [a, b] = faults::exhaust_pool(&site, &replica).await?;
     a.rollback();
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(read_first_account(&site, &at).await?);
+    assert!(read_first_account(&site, &replica).await?);
     drop(b);
     // Connections return to the pool however their branches end.
-    faults::end_branches_in_every_way(&site, &at).await?;
+    faults::end_branches_in_every_way(&site, &replica).await?;
     let deadline = Instant::now() + Duration::from_secs(5);
-    while read_first_account(&site, &at).await.is_err() {
+    while read_first_account(&site, &replica).await.is_err() {
         assert!(Instant::now() < deadline, "no connection returned to the pool");
     }
-    assert!(server.number("app", CONNECTIONS).await? <= 2 + 2);
+    assert!(server.query_number("app", COUNT_CONNECTIONS_SQL).await? <= 2 + 2);
     Ok(())
 }
 
@@ -108,15 +108,15 @@ async fn exhausted_pool_rejects_and_recovers() -> TestResult {
 async fn works_with_pool_size_one() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[("pool_size", "1"), ("pool_timeout", "5s")])?;
-    let at = create_accounts(&site, 3).await?;
+    let replica = create_accounts(&site, 3).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(rows(&*branch, &at, full_scan(&at)).await?.len(), 3);
-    assert!(lock(&*branch, &at, 1).await?.changed, "without the snapshot, the row must be reported as changed");
+    assert_eq!(rows(&*branch, &replica, full_scan(&replica)).await?.len(), 3);
+    assert!(lock(&*branch, &replica, 1).await?.changed, "without the snapshot, the row must be reported as changed");
     branch.begin_statement();
-    assert_eq!(rows(&*branch, &at, full_scan(&at)).await?.len(), 3);
-    assert!(!lock(&*branch, &at, 1).await?.changed);
-    assert!(!lock(&*branch, &at, 2).await?.changed);
-    set(&*branch, &at, 1, 5).await?;
+    assert_eq!(rows(&*branch, &replica, full_scan(&replica)).await?.len(), 3);
+    assert!(!lock(&*branch, &replica, 1).await?.changed);
+    assert!(!lock(&*branch, &replica, 2).await?.changed);
+    set_balance(&*branch, &replica, 1, 5).await?;
     branch.commit().await?;
     Ok(())
 }
@@ -125,8 +125,8 @@ async fn works_with_pool_size_one() -> TestResult {
 async fn cancels_abandoned_statement() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    let waits = "SELECT COUNT(*) FROM information_schema.INNODB_TRX WHERE trx_state = 'LOCK WAIT'";
-    faults::abandoned_statement_is_cancelled(&site, async || server.number("app", waits).await).await
+    let lock_waits_sql = "SELECT COUNT(*) FROM information_schema.INNODB_TRX WHERE trx_state = 'LOCK WAIT'";
+    faults::abandoned_statement_is_cancelled(&site, async || server.query_number("app", lock_waits_sql).await).await
 }
 
 /// A partially read response is never mistaken for the next one. After a request is abandoned, later requests either
@@ -135,22 +135,22 @@ async fn cancels_abandoned_statement() -> TestResult {
 async fn abandoned_response_is_not_mistaken_for_next() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    let at = create_accounts(&site, 3).await?;
+    let replica = create_accounts(&site, 3).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
         for polls in 1..8 {
             let branch = begin(&site, isolation).await?;
             poll_then_drop(polls, branch.take_snapshot()).await;
             for id in [1, 2] {
                 assert_eq!(
-                    branch.get(&at, &key(id)).await?.map(|row| row[0].clone()),
+                    branch.get(&replica, &key(id)).await?.map(|row| row[0].clone()),
                     Some(Value::Int4(id)),
                     "{polls}"
                 );
             }
             let branch = begin(&site, isolation).await?;
-            poll_then_drop(polls, branch.get(&at, &key(0))).await;
+            poll_then_drop(polls, branch.get(&replica, &key(0))).await;
             for id in [1, 2] {
-                match branch.get(&at, &key(id)).await {
+                match branch.get(&replica, &key(id)).await {
                     Ok(row) => assert_eq!(row.map(|row| row[0].clone()), Some(Value::Int4(id)), "{polls}"),
                     Err(error) => assert_eq!(error.kind(), ErrorKind::InFailedTransaction, "{error}"),
                 }
@@ -172,29 +172,30 @@ async fn poll_then_drop<T>(polls: usize, request: impl Future<Output = T>) {
 }
 
 /// Opens a site behind a proxy that, once armed, drops the response to a command.
-async fn behind_proxy(server: &Maria, command: &'static str) -> CheckResult<(Arc<dyn Site>, Arc<AtomicBool>)> {
+async fn open_behind_proxy(server: &Maria, command: &'static str) -> CheckResult<(Arc<dyn Site>, Arc<AtomicBool>)> {
     let address = server.server.address();
-    let (proxy, armed) = cutting_proxy(address, command, is_mariadb_response_complete).await?;
+    let (proxy, armed) = response_dropping_proxy(address, command, is_mariadb_response_complete).await?;
     Ok((mysql(1, &server.url("app").replace(&address.to_string(), &proxy.to_string()), &[])?, armed))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_commit_response_has_unknown_outcome() -> TestResult {
     let server = Maria::start().await?;
-    faults::lost_during_commit(["XA COMMIT", "XA PREPARE"], async |command| behind_proxy(&server, command).await).await
+    faults::lost_during_commit(["XA COMMIT", "XA PREPARE"], async |command| open_behind_proxy(&server, command).await)
+        .await
 }
 
 /// An index created by a commit is kept even if the commit's response was lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn index_survives_lost_commit_response() -> TestResult {
     let server = Maria::start().await?;
-    let (site, armed) = behind_proxy(&server, "XA COMMIT").await?;
-    let at = create_accounts(&site, 1).await?;
-    let mut changed = (*at.table).clone();
+    let (site, armed) = open_behind_proxy(&server, "XA COMMIT").await?;
+    let replica = create_accounts(&site, 1).await?;
+    let mut changed = (*replica.table).clone();
     changed.indexes.push(index(2, "accounts_balance_key", &[3], true));
-    let unique = Replica { table: Arc::new(changed), ..at.clone() };
+    let unique = Replica { table: Arc::new(changed), ..replica.clone() };
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    branch.define(&unique, Some(&at.table)).await?;
+    branch.define(&unique, Some(&replica.table)).await?;
     branch.build_index(&unique, IndexId(2)).await?;
     armed.store(true, Ordering::Relaxed);
     let error = branch.commit().await.expect_err("the response is lost");
@@ -216,42 +217,42 @@ async fn index_survives_lost_commit_response() -> TestResult {
 async fn cleans_up_after_rolled_back_ddl() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    let at = create_accounts(&site, 1).await?;
-    let relation = format!("f{}", at.fragment);
+    let original = create_accounts(&site, 1).await?;
+    let relation = format!("f{}", original.fragment);
     let indexes =
         format!("SELECT COUNT(DISTINCT INDEX_NAME) FROM information_schema.STATISTICS WHERE TABLE_NAME = '{relation}'");
-    let until = |wanted: i64| {
+    let wait_for_index_count = |expected: i64| {
         let (server, indexes) = (&server, &indexes);
         async move {
             let deadline = Instant::now() + Duration::from_secs(5);
-            while server.number("app", indexes).await? != wanted {
+            while server.query_number("app", indexes).await? != expected {
                 assert!(Instant::now() < deadline, "the leftover index was not dropped");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             TestResult::Ok(())
         }
     };
-    let mut changed = (*at.table).clone();
+    let mut changed = (*original.table).clone();
     changed.indexes.push(index(2, "accounts_balance_key", &[3], true));
-    let unique = Replica { table: Arc::new(changed), ..at.clone() };
+    let unique = Replica { table: Arc::new(changed), ..original.clone() };
 
     // After a rollback, the index is dropped when the transaction ends.
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    branch.define(&unique, Some(&at.table)).await?;
+    branch.define(&unique, Some(&original.table)).await?;
     branch.build_index(&unique, IndexId(2)).await?;
-    assert_eq!(server.number("app", &indexes).await?, 3);
+    assert_eq!(server.query_number("app", &indexes).await?, 3);
     branch.rollback();
-    until(2).await?;
+    wait_for_index_count(2).await?;
 
     // An index left by a crashed process is dropped when it rejects a write.
     server.run("app", &format!("CREATE UNIQUE INDEX i2_dead ON {relation} (c3)")).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    let rejected = branch.apply(&at, vec![insert(7, "7@x", 100)]).await;
-    assert_eq!(failure(rejected), Some(ErrorKind::SerializationFailure));
+    let rejected = branch.apply(&original, vec![insert(7, "7@x", 100)]).await;
+    assert_eq!(error_kind_of(rejected), Some(ErrorKind::SerializationFailure));
     branch.rollback();
-    until(2).await?;
+    wait_for_index_count(2).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    branch.apply(&at, vec![insert(7, "7@x", 100)]).await?;
+    branch.apply(&original, vec![insert(7, "7@x", 100)]).await?;
     branch.commit().await?;
 
     // A leftover table and column are replaced by the next definition.
@@ -272,15 +273,15 @@ async fn cleans_up_after_rolled_back_ddl() -> TestResult {
 async fn rejects_ddl_on_table_in_use() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    let at = create_accounts(&site, 1).await?;
-    let mut changed = (*at.table).clone();
+    let replica = create_accounts(&site, 1).await?;
+    let mut changed = (*replica.table).clone();
     changed.indexes.push(index(2, "accounts_balance", &[3], false));
-    let indexed = Replica { table: Arc::new(changed), ..at.clone() };
+    let indexed = Replica { table: Arc::new(changed), ..replica.clone() };
     let branch = begin(&site, Isolation::ReadCommitted).await?;
     // The site ends its read-only snapshot transaction first, so an earlier read does not block DDL.
-    assert_eq!(rows(&*branch, &at, full_scan(&at)).await?.len(), 1);
-    branch.define(&indexed, Some(&at.table)).await?;
-    branch.apply(&at, vec![insert(7, "7@x", 100)]).await?;
+    assert_eq!(rows(&*branch, &replica, full_scan(&replica)).await?.len(), 1);
+    branch.define(&indexed, Some(&replica.table)).await?;
+    branch.apply(&replica, vec![insert(7, "7@x", 100)]).await?;
     let rejected = branch.build_index(&indexed, IndexId(2)).await.expect_err("the table is in use");
     assert_eq!(rejected.kind(), ErrorKind::NotSupported);
     assert!(rejected.hint_text().is_some(), "{rejected:?}");
@@ -305,7 +306,8 @@ async fn rejects_unrepresentable_values() -> TestResult {
         server.run("app", &format!("CREATE TABLE {name} (id int PRIMARY KEY, x {declared})")).await?;
         let fill = format!("SET sql_mode = ''; INSERT INTO {name} VALUES (1, NULL), (2, {value}), (3, NULL)");
         server.run("app", &fill).await?;
-        faults::unreadable_value(&site, &adopted(site.id(), &name, ty), kind, &format!("{declared} {value}")).await?;
+        faults::unreadable_value(&site, &adopted_replica(site.id(), &name, ty), kind, &format!("{declared} {value}"))
+            .await?;
     }
     // On writes, a value that the site cannot store is rejected, not truncated.
     let columns = vec![
@@ -317,12 +319,12 @@ async fn rejects_unrepresentable_values() -> TestResult {
     branch.define(&large, None).await?;
     let text = |n: usize| RowChange::Insert(vec![Value::Int4(n as i32), Value::Text("x".repeat(n))]);
     branch.apply(&large, vec![text(10 << 20)]).await?;
-    assert_eq!(failure(branch.apply(&large, vec![text(20 << 20)]).await), Some(ErrorKind::ProgramLimit));
+    assert_eq!(error_kind_of(branch.apply(&large, vec![text(20 << 20)]).await), Some(ErrorKind::ProgramLimit));
     branch.rollback();
-    let at = create_accounts(&site, 0).await?;
+    let target = create_accounts(&site, 0).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    let outcome = branch.apply(&at, vec![insert(1, &"x".repeat(800), 1)]).await;
-    assert_eq!(failure(outcome), Some(ErrorKind::StringTooLong));
+    let outcome = branch.apply(&target, vec![insert(1, &"x".repeat(800), 1)]).await;
+    assert_eq!(error_kind_of(outcome), Some(ErrorKind::StringTooLong));
     branch.rollback();
     for (n, (ty, value, kind)) in [
         (SqlType::Float8, Value::Float8(f64::NAN), ErrorKind::NumericOutOfRange),
@@ -334,11 +336,11 @@ async fn rejects_unrepresentable_values() -> TestResult {
     {
         let columns =
             vec![crate::fixture::column(1, "id", SqlType::Int4, true), crate::fixture::column(2, "x", ty, false)];
-        let at = replica(&Arc::new(crate::fixture::table(&format!("odd{n}"), columns, 1, vec![])), 0, site.id());
+        let target = replica(&Arc::new(crate::fixture::table(&format!("odd{n}"), columns, 1, vec![])), 0, site.id());
         let branch = begin(&site, Isolation::ReadCommitted).await?;
-        branch.define(&at, None).await?;
-        let outcome = branch.apply(&at, vec![RowChange::Insert(vec![Value::Int4(1), value])]).await;
-        assert_eq!(failure(outcome), Some(kind));
+        branch.define(&target, None).await?;
+        let outcome = branch.apply(&target, vec![RowChange::Insert(vec![Value::Int4(1), value])]).await;
+        assert_eq!(error_kind_of(outcome), Some(kind));
     }
     Ok(())
 }
@@ -347,78 +349,93 @@ async fn rejects_unrepresentable_values() -> TestResult {
 async fn adopts_only_matching_tables() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    let (collation, usual, unsigned) = match server.server.is_mysql() {
+    let (collation, default_collation, unsigned) = match server.server.is_mysql() {
         true => ("utf8mb4_0900_bin", "utf8mb4_0900_ai_ci", "int unsigned"),
         false => ("utf8mb4_nopad_bin", "utf8mb4_general_ci", "int(10) unsigned"),
     };
-    let exact = format!("CHARACTER SET utf8mb4 COLLATE {collation}");
+    let binary_collation_clause = format!("CHARACTER SET utf8mb4 COLLATE {collation}");
     let sql = format!(
-        "CREATE DATABASE shop; CREATE TABLE shop.`Orders` (x text {exact}, id int PRIMARY KEY); \
+        "CREATE DATABASE shop; CREATE TABLE shop.`Orders` (x text {binary_collation_clause}, id int PRIMARY KEY); \
          INSERT INTO shop.`Orders` VALUES ('a', 1), ('B', 2), ('_', 3)"
     );
     server.run("app", &sql).await?;
-    let at = adopted(site.id(), "shop.Orders", SqlType::Text);
+    let target = adopted_replica(site.id(), "shop.Orders", SqlType::Text);
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    branch.define(&at, None).await?;
-    branch.apply(&at, vec![RowChange::Insert(vec![Value::Int4(4), Value::Null])]).await?;
-    let many = |n| RowChange::Update { old: vec![Value::Int4(n), Value::Null], new: vec![Value::Int4(n), Value::Null] };
+    branch.define(&target, None).await?;
+    branch.apply(&target, vec![RowChange::Insert(vec![Value::Int4(4), Value::Null])]).await?;
+    let no_op_update =
+        |n| RowChange::Update { old: vec![Value::Int4(n), Value::Null], new: vec![Value::Int4(n), Value::Null] };
     branch
-        .lock(&at, &[key(4), key(1)], atoll_ports::site::LockMode::Exclusive, atoll_ports::site::LockWait::Wait)
+        .lock(&target, &[key(4), key(1)], atoll_ports::site::LockMode::Exclusive, atoll_ports::site::LockWait::Wait)
         .await?;
-    branch.apply(&at, vec![many(4)]).await?;
+    branch.apply(&target, vec![no_op_update(4)]).await?;
     branch.commit().await?;
     let reader = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(count(&*reader, &at, full_scan(&at)).await?, 4);
+    assert_eq!(count(&*reader, &target, full_scan(&target)).await?, 4);
     reader.rollback();
     // Purging does not drop an adopted table.
-    site.purge(at.fragment).await?;
-    assert_eq!(server.number("app", "SELECT COUNT(*) FROM shop.`Orders`").await?, 4);
+    site.purge(target.fragment).await?;
+    assert_eq!(server.query_number("app", "SELECT COUNT(*) FROM shop.`Orders`").await?, 4);
 
     let sql = "CREATE TABLE bare (id int PRIMARY KEY, x text); CREATE TABLE plain (id int NOT NULL, x int); \
                CREATE TABLE more (id int PRIMARY KEY, x int, y int); CREATE TABLE big (id int unsigned PRIMARY KEY, x int); \
                CREATE TABLE whole (id int PRIMARY KEY, x datetime); \
                CREATE TABLE stamped (id int PRIMARY KEY, x timestamp(6) NULL ON UPDATE CURRENT_TIMESTAMP(6))";
     server.run("app", sql).await?;
-    let folded = format!("CREATE TABLE folded (id varchar(20) CHARACTER SET utf8mb4 PRIMARY KEY, x text {exact})");
-    server.run("app", &folded).await?;
-    let by_text = |name: &str| {
-        let mut table = (*adopted(site.id(), name, SqlType::Text).table).clone();
+    let create_case_insensitive = format!(
+        "CREATE TABLE folded (id varchar(20) CHARACTER SET utf8mb4 PRIMARY KEY, x text {binary_collation_clause})"
+    );
+    server.run("app", &create_case_insensitive).await?;
+    let with_text_key = |name: &str| {
+        let mut table = (*adopted_replica(site.id(), name, SqlType::Text).table).clone();
         table.columns[0].ty = SqlType::Varchar(Some(20));
         replica(&Arc::new(table), 0, site.id())
     };
-    for (at, expected_text) in [
-        (adopted(site.id(), "shop.nothing", SqlType::Text), "There is no such table."),
-        (adopted(site.id(), "shop.Orders", SqlType::Int8), "Its column \"x\" is of type text instead of bigint."),
-        (adopted(site.id(), "bare", SqlType::Text), "Its column \"x\" is of type text (latin1) instead of text."),
-        (adopted(site.id(), "plain", SqlType::Int4), "It has no unique index on (id)."),
-        (adopted(site.id(), "more", SqlType::Int4), "It has an extra column \"y\"."),
+    for (target, expected_text) in [
+        (adopted_replica(site.id(), "shop.nothing", SqlType::Text), "There is no such table."),
         (
-            adopted(site.id(), "big", SqlType::Int4),
+            adopted_replica(site.id(), "shop.Orders", SqlType::Int8),
+            "Its column \"x\" is of type text instead of bigint.",
+        ),
+        (
+            adopted_replica(site.id(), "bare", SqlType::Text),
+            "Its column \"x\" is of type text (latin1) instead of text.",
+        ),
+        (adopted_replica(site.id(), "plain", SqlType::Int4), "It has no unique index on (id)."),
+        (adopted_replica(site.id(), "more", SqlType::Int4), "It has an extra column \"y\"."),
+        (
+            adopted_replica(site.id(), "big", SqlType::Int4),
             &format!("Its column \"id\" is of type {unsigned} instead of integer."),
         ),
         (
-            adopted(site.id(), "whole", SqlType::Timestamp(None)),
+            adopted_replica(site.id(), "whole", SqlType::Timestamp(None)),
             "Its column \"x\" is of type datetime instead of timestamp without time zone.",
         ),
         (
-            adopted(site.id(), "stamped", SqlType::TimestampTz(None)),
+            adopted_replica(site.id(), "stamped", SqlType::TimestampTz(None)),
             "Its column \"x\" is generated or updated by the server.",
         ),
         (
-            by_text("folded"),
+            with_text_key("folded"),
             &format!(
-                "Its column \"id\" is part of a key or an index and has collation {usual} instead of {collation}."
+                "Its column \"id\" is part of a key or an index and has collation {default_collation} instead of {collation}."
             ),
         ),
     ] {
         assert_eq!(
-            faults::adoption_error(&site, &at).await?,
+            faults::expect_remote_error(&site, &target).await?,
             Some((ErrorKind::DatatypeMismatch, expected_text.to_owned()))
         );
     }
     // A column without fractional seconds matches a type with precision 0.
-    assert_eq!(faults::adoption_error(&site, &adopted(site.id(), "whole", SqlType::Timestamp(Some(0)))).await?, None);
-    assert_eq!(faults::adoption_error(&site, &adopted(site.id(), "whole", SqlType::TimestampTz(Some(0)))).await?, None);
+    assert_eq!(
+        faults::expect_remote_error(&site, &adopted_replica(site.id(), "whole", SqlType::Timestamp(Some(0)))).await?,
+        None
+    );
+    assert_eq!(
+        faults::expect_remote_error(&site, &adopted_replica(site.id(), "whole", SqlType::TimestampTz(Some(0)))).await?,
+        None
+    );
     Ok(())
 }
 
@@ -429,28 +446,28 @@ async fn honors_sslmode() -> TestResult {
     let certificate = tls.join("cert.pem");
     let (cert, key_file) =
         (server.server.copy_in(&certificate, "cert.pem")?, server.server.copy_in(&tls.join("key.pem"), "key.pem")?);
-    server.server.set(format!("ssl-cert={}", cert.display()));
-    server.server.set(format!("ssl-key={}", key_file.display()));
+    server.server.add_setting(format!("ssl-cert={}", cert.display()));
+    server.server.add_setting(format!("ssl-key={}", key_file.display()));
     server
         .run("app", "CREATE USER careful@'%' IDENTIFIED BY 's3cret' REQUIRE SSL; GRANT ALL ON *.* TO careful@'%'")
         .await?;
     server.server.crash();
     tokio::task::block_in_place(|| server.server.start_again())?;
-    let strict = format!("sslmode=verify-full&sslrootcert={}", certificate.display());
+    let verify_full = format!("sslmode=verify-full&sslrootcert={}", certificate.display());
     let url = server.url("app").replace("app:", "careful:");
-    for (mode, host, passes) in [
+    for (mode, host, should_connect) in [
         ("sslmode=disable", "127.0.0.1", false),
         ("sslmode=prefer", "127.0.0.1", true),
         ("sslmode=require", "127.0.0.1", true),
-        (&strict, "localhost", true),
+        (&verify_full, "localhost", true),
     ] {
         let site = mysql(1, &format!("{}?{mode}", url.replace("127.0.0.1", host)), &[])?;
         let outcome = site.in_doubt().await;
-        assert_eq!(outcome.is_ok(), passes, "{mode}: {outcome:?}");
+        assert_eq!(outcome.is_ok(), should_connect, "{mode}: {outcome:?}");
     }
     // Verification against an unrelated CA fails.
     let other = tempfile::NamedTempFile::new()?;
-    std::fs::write(other.path(), OTHER_AUTHORITY)?;
+    std::fs::write(other.path(), UNRELATED_CA_CERTIFICATE)?;
     let url =
         format!("{}?sslmode=verify-full&sslrootcert={}", url.replace("127.0.0.1", "localhost"), other.path().display());
     let error = mysql(1, &url, &[])?.in_doubt().await.expect_err("the certificate has a different issuer");
@@ -464,8 +481,9 @@ async fn does_not_take_over_tables_of_another_database() -> TestResult {
     let server = Maria::start().await?;
     let site = mysql(1, &server.url("app"), &[])?;
     let other = mysql(1, &server.url("app"), &[("schema", "Another `one")])?;
-    let key_in = async |table: &str| server.number("app", &format!("SELECT c1 FROM `Another ``one`.{table}")).await;
-    faults::foreign_tables_are_not_taken_over(&site, &other, key_in).await
+    let read_key_from_table =
+        async |table: &str| server.query_number("app", &format!("SELECT c1 FROM `Another ``one`.{table}")).await;
+    faults::foreign_tables_are_not_taken_over(&site, &other, read_key_from_table).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -474,9 +492,9 @@ async fn discards_broken_connections() -> TestResult {
     let site = mysql(1, &server.url("app"), &[("idle_check", "1ms")])?;
     let kill_all = async || {
         let mut killed = 0;
-        let ids = "SELECT COALESCE(MAX(ID), 0) FROM information_schema.PROCESSLIST \
+        let max_id_sql = "SELECT COALESCE(MAX(ID), 0) FROM information_schema.PROCESSLIST \
                    WHERE ID <> CONNECTION_ID() AND USER = 'app' AND COMMAND <> 'Killed'";
-        while let id @ 1.. = server.number("app", ids).await? {
+        while let id @ 1.. = server.query_number("app", max_id_sql).await? {
             // The connection may already have ended.
             let _ = server.run("app", &format!("KILL {id}")).await;
             killed += 1;

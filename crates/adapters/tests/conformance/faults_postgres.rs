@@ -1,13 +1,13 @@
 //! Tests of network faults at a PostgreSQL server.
 
 use crate::faults::{
-    self, OTHER_AUTHORITY, adopted, all_operations_report_crash, create_accounts, missing_root_certificate,
-    read_first_account,
+    self, UNRELATED_CA_CERTIFICATE, adopted_replica, all_operations_report_crash, create_accounts,
+    missing_root_certificate, read_first_account,
 };
 use crate::fixture::{
-    TestResult, account, accounts, begin, count, failure, full_scan, insert, lock, postgres, replica, rows,
+    TestResult, account, accounts, begin, count, error_kind_of, full_scan, insert, lock, postgres, replica, rows,
 };
-use crate::proxy::{cutting_proxy, is_postgres_response_complete};
+use crate::proxy::{is_postgres_response_complete, response_dropping_proxy};
 use crate::server::Server;
 use atoll_e2e::forwarder::Forwarder;
 use atoll_model::{ErrorKind, SiteEngine, SiteId, SqlType, Value};
@@ -26,11 +26,11 @@ async fn all_scans_report_a_crash() -> TestResult {
 #[tokio::test]
 async fn reports_connection_errors() -> TestResult {
     let server = Server::start().await?;
-    let closed = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
+    let closed_address = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
     for (url, expected_text) in [
         (server.url("postgres").replace("s3cret", "wrong-one"), "password authentication failed for user \"postgres\""),
         (server.url("nowhere"), "database \"nowhere\" does not exist"),
-        (format!("postgres://app:wrong-one@{closed}/d"), "refused"),
+        (format!("postgres://app:wrong-one@{closed_address}/d"), "refused"),
         (format!("{}?sslmode=require", server.url("postgres")), "TLS"),
     ] {
         faults::wrong_address(&postgres(1, &url, &[])?, expected_text).await;
@@ -47,23 +47,23 @@ async fn unresponsive_host_times_out_once() -> TestResult {
 async fn crash_fails_operations_but_keeps_prepared_transactions() -> TestResult {
     let mut server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
-    faults::crash_in_the_middle(&site, &mut server, Server::crash, Server::start_again).await
+    faults::crash_during_transactions(&site, &mut server, Server::crash, Server::restart).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exhausted_pool_rejects_and_recovers() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[("pool_size", "2"), ("pool_timeout", "100ms")])?;
-    let at = create_accounts(&site, 3).await?;
-    let [a, b] = faults::exhaust_pool(&site, &at).await?;
+    let replica = create_accounts(&site, 3).await?;
+    let [a, b] = faults::exhaust_pool(&site, &replica).await?;
     a.rollback();
-    assert!(read_first_account(&site, &at).await?);
+    assert!(read_first_account(&site, &replica).await?);
     drop(b);
     // Connections return to the pool however their branches end.
-    assert_eq!(faults::end_branches_in_every_way(&site, &at).await?, 0);
-    assert!(read_first_account(&site, &at).await?);
+    assert_eq!(faults::end_branches_in_every_way(&site, &replica).await?, 0);
+    assert!(read_first_account(&site, &replica).await?);
     let sql = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'atoll'";
-    assert!(server.number("postgres", sql).await? <= 2 + 2);
+    assert!(server.query_number("postgres", sql).await? <= 2 + 2);
     Ok(())
 }
 
@@ -71,8 +71,9 @@ async fn exhausted_pool_rejects_and_recovers() -> TestResult {
 async fn cancels_abandoned_statement() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
-    let waits = "SELECT count(*) FROM pg_locks WHERE NOT granted";
-    faults::abandoned_statement_is_cancelled(&site, async || server.number("postgres", waits).await).await
+    let lock_waits_sql = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+    faults::abandoned_statement_is_cancelled(&site, async || server.query_number("postgres", lock_waits_sql).await)
+        .await
 }
 
 /// A cancel request must not overtake `BEGIN`, or the following statement would autocommit. The test detects a cancel
@@ -83,17 +84,17 @@ async fn cancellation_does_not_overtake_begin() -> TestResult {
     let forwarder = Forwarder::to(server.address)?;
     let url = server.url("postgres").replace(&server.address.to_string(), &forwarder.address().to_string());
     let site = postgres(1, &url, &[("pool_size", "1")])?;
-    let (at, branch) = (create_accounts(&site, 1).await?, begin(&site, Isolation::ReadCommitted).await?);
+    let (replica, branch) = (create_accounts(&site, 1).await?, begin(&site, Isolation::ReadCommitted).await?);
     let (before, delay) = (forwarder.connections(), Duration::from_millis(100));
-    forwarder.silence(true);
-    assert!(tokio::time::timeout(delay, lock(&*branch, &at, 1)).await.is_err());
+    forwarder.set_partitioned(true);
+    assert!(tokio::time::timeout(delay, lock(&*branch, &replica, 1)).await.is_err());
     drop(branch);
     tokio::time::sleep(delay).await;
     assert_eq!(forwarder.connections(), before);
-    forwarder.silence(false);
-    let began = Instant::now();
+    forwarder.set_partitioned(false);
+    let start = Instant::now();
     while forwarder.connections() == before {
-        assert!(began.elapsed() < Duration::from_secs(20), "the statement was not cancelled");
+        assert!(start.elapsed() < Duration::from_secs(20), "the statement was not cancelled");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(())
@@ -103,7 +104,7 @@ async fn cancellation_does_not_overtake_begin() -> TestResult {
 async fn lost_commit_response_has_unknown_outcome() -> TestResult {
     let server = Server::start().await?;
     let behind_proxy = async |command| {
-        let (proxy, armed) = cutting_proxy(server.address, command, is_postgres_response_complete).await?;
+        let (proxy, armed) = response_dropping_proxy(server.address, command, is_postgres_response_complete).await?;
         Ok((postgres(1, &server.url("postgres").replace(&server.address.to_string(), &proxy.to_string()), &[])?, armed))
     };
     faults::lost_during_commit(["COMMIT", "PREPARE TRANSACTION"], behind_proxy).await
@@ -113,19 +114,19 @@ async fn lost_commit_response_has_unknown_outcome() -> TestResult {
 async fn reports_disabled_prepared_transactions() -> TestResult {
     let server = Server::start_with(&["max_prepared_transactions=0"]).await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
-    let at = create_accounts(&site, 1).await?;
+    let replica = create_accounts(&site, 1).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    branch.apply(&at, vec![insert(7, "7@x", 1)]).await?;
+    branch.apply(&replica, vec![insert(7, "7@x", 1)]).await?;
     let error =
         branch.prepare(&PreparedName::new("atoll_no:1")?).await.expect_err("prepared transactions are disabled");
     assert!(error.message().contains("prepared transactions are disabled at site \"site1\""), "{error}");
     assert!(error.hint_text().is_some_and(|hint| hint.contains("max_prepared_transactions")), "{error:?}");
     // Transactions that use only this site still work.
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    branch.apply(&at, vec![insert(8, "8@x", 1)]).await?;
+    branch.apply(&replica, vec![insert(8, "8@x", 1)]).await?;
     branch.commit().await?;
     let reader = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(rows(&*reader, &at, full_scan(&at)).await?, [account(0, "0@x", 100), account(8, "8@x", 1)]);
+    assert_eq!(rows(&*reader, &replica, full_scan(&replica)).await?, [account(0, "0@x", 100), account(8, "8@x", 1)]);
     Ok(())
 }
 
@@ -136,19 +137,19 @@ async fn statistics_queries_do_not_block_commit_prepared() -> TestResult {
     let site = postgres(1, &server.url("postgres"), &[])?;
     let replicas =
         [create_accounts(&site, 1).await?, create_accounts(&site, 1).await?, create_accounts(&site, 1).await?];
-    let tables: Vec<String> = replicas.iter().map(|at| format!("atoll.f{}", at.fragment)).collect();
+    let tables: Vec<String> = replicas.iter().map(|replica| format!("atoll.f{}", replica.fragment)).collect();
     let sql = format!(
         "BEGIN; LOCK TABLE {} IN ACCESS EXCLUSIVE MODE; PREPARE TRANSACTION 'atoll_locks:1'",
         tables.join(", ")
     );
     server.run("postgres", &sql).await?;
-    for at in &replicas {
-        site.statistics(at.fragment);
+    for replica in &replicas {
+        site.statistics(replica.fragment);
     }
     tokio::time::sleep(Duration::from_millis(100)).await;
     let name = PreparedName::new("atoll_locks:1")?;
-    let ended = tokio::time::timeout(Duration::from_secs(10), site.finish(&name, true)).await??;
-    assert_eq!(ended, FinishOutcome::Now);
+    let outcome = tokio::time::timeout(Duration::from_secs(10), site.finish(&name, true)).await??;
+    assert_eq!(outcome, FinishOutcome::Resolved);
     assert!(read_first_account(&site, &replicas[0]).await.is_ok());
     Ok(())
 }
@@ -174,16 +175,16 @@ async fn rejects_unrepresentable_values() -> TestResult {
              INSERT INTO {name} VALUES (1, NULL), (2, '{value}'), (3, NULL)"
         );
         server.run("postgres", &sql).await?;
-        let at = adopted(site.id(), &format!("public.{name}"), ty);
-        faults::unreadable_value(&site, &at, kind, &format!("{declared} {value}")).await?;
+        let replica = adopted_replica(site.id(), &format!("public.{name}"), ty);
+        faults::unreadable_value(&site, &replica, kind, &format!("{declared} {value}")).await?;
     }
     // On writes, text can be too long for a column that was altered directly at the site.
-    let at = create_accounts(&site, 0).await?;
-    let alter = format!("ALTER TABLE atoll.f{} ALTER COLUMN email TYPE varchar(3)", at.fragment);
+    let replica = create_accounts(&site, 0).await?;
+    let alter = format!("ALTER TABLE atoll.f{} ALTER COLUMN email TYPE varchar(3)", replica.fragment);
     server.run("postgres", &alter).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    let outcome = branch.apply(&at, vec![insert(1, "too long", 1)]).await;
-    assert_eq!(failure(outcome), Some(ErrorKind::StringTooLong));
+    let outcome = branch.apply(&replica, vec![insert(1, "too long", 1)]).await;
+    assert_eq!(error_kind_of(outcome), Some(ErrorKind::StringTooLong));
     Ok(())
 }
 
@@ -194,17 +195,17 @@ async fn adopts_only_matching_tables() -> TestResult {
     let sql = "CREATE SCHEMA shop; CREATE TABLE shop.\"Orders\" (x text, id int PRIMARY KEY); \
                INSERT INTO shop.\"Orders\" VALUES ('a', 1), ('B', 2), ('_', 3)";
     server.run("postgres", sql).await?;
-    let at = adopted(site.id(), "shop.Orders", SqlType::Text);
+    let replica = adopted_replica(site.id(), "shop.Orders", SqlType::Text);
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    branch.define(&at, None).await?;
-    branch.apply(&at, vec![atoll_ports::site::RowChange::Insert(vec![Value::Int4(4), Value::Null])]).await?;
+    branch.define(&replica, None).await?;
+    branch.apply(&replica, vec![atoll_ports::site::RowChange::Insert(vec![Value::Int4(4), Value::Null])]).await?;
     branch.commit().await?;
     let reader = begin(&site, Isolation::ReadCommitted).await?;
-    assert_eq!(count(&*reader, &at, full_scan(&at)).await?, 4);
+    assert_eq!(count(&*reader, &replica, full_scan(&replica)).await?, 4);
     reader.rollback();
     // Purging does not drop an adopted table.
-    site.purge(at.fragment).await?;
-    assert_eq!(server.number("postgres", "SELECT count(*) FROM shop.\"Orders\"").await?, 4);
+    site.purge(replica.fragment).await?;
+    assert_eq!(server.query_number("postgres", "SELECT count(*) FROM shop.\"Orders\"").await?, 4);
 
     server
         .run(
@@ -218,8 +219,8 @@ async fn adopts_only_matching_tables() -> TestResult {
         ("public.bare", SqlType::Text, "It has no unique index on (id)."),
         ("public.more", SqlType::Text, "It has an extra column \"y\"."),
     ] {
-        let want = Some((ErrorKind::DatatypeMismatch, expected_text.to_owned()));
-        assert_eq!(faults::adoption_error(&site, &adopted(site.id(), name, ty)).await?, want);
+        let expected = Some((ErrorKind::DatatypeMismatch, expected_text.to_owned()));
+        assert_eq!(faults::expect_remote_error(&site, &adopted_replica(site.id(), name, ty)).await?, expected);
     }
     Ok(())
 }
@@ -229,34 +230,34 @@ async fn honors_sslmode() -> TestResult {
     let mut server = Server::start().await?;
     let tls = Path::new(env!("CARGO_MANIFEST_DIR")).join("../front/tests/front/tls");
     let certificate = tls.join("cert.pem");
-    server.encrypt(&certificate, &tls.join("key.pem"))?;
+    server.enable_tls(&certificate, &tls.join("key.pem"))?;
     server.crash();
-    server.start_again().await?;
-    let strict = format!("sslmode=verify-full&sslrootcert={}", certificate.display());
+    server.restart().await?;
+    let verify_full = format!("sslmode=verify-full&sslrootcert={}", certificate.display());
     let at = replica(&accounts(), 0, SiteId(1));
     for (mode, host, encrypted) in [
         ("sslmode=disable", "127.0.0.1", 0),
         ("sslmode=prefer", "127.0.0.1", 1),
         ("sslmode=require", "127.0.0.1", 1),
-        (&strict, "localhost", 1),
+        (&verify_full, "localhost", 1),
     ] {
         let url = server.url("postgres").replace("127.0.0.1", host);
         let site = postgres(1, &format!("{url}?{mode}&application_name=encrypted"), &[])?;
         assert!(site.in_doubt().await?.is_empty());
         let sql = "SELECT count(*) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) \
                    WHERE ssl AND application_name = 'encrypted'";
-        assert_eq!(server.number("postgres", sql).await?, encrypted, "{mode}");
+        assert_eq!(server.query_number("postgres", sql).await?, encrypted, "{mode}");
         drop(site);
         // The server takes a moment to notice a closed connection.
         let deadline = Instant::now() + Duration::from_secs(5);
-        while server.number("postgres", sql).await? > 0 {
+        while server.query_number("postgres", sql).await? > 0 {
             assert!(Instant::now() < deadline, "the connections of a dropped site are still open");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
     // Verification against an unrelated CA fails.
     let other = tempfile::NamedTempFile::new()?;
-    std::fs::write(other.path(), OTHER_AUTHORITY)?;
+    std::fs::write(other.path(), UNRELATED_CA_CERTIFICATE)?;
     let url = format!(
         "{}?sslmode=verify-full&sslrootcert={}",
         server.url("postgres").replace("127.0.0.1", "localhost"),
@@ -274,15 +275,17 @@ async fn does_not_take_over_tables_of_another_database() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
     let other = postgres(1, &server.url("postgres"), &[("schema", "Another one")])?;
-    let key_in =
-        async |table: &str| server.number("postgres", &format!("SELECT id::bigint FROM \"Another one\".{table}")).await;
-    faults::foreign_tables_are_not_taken_over(&site, &other, key_in).await
+    let read_key_from_table = async |table: &str| {
+        server.query_number("postgres", &format!("SELECT id::bigint FROM \"Another one\".{table}")).await
+    };
+    faults::foreign_tables_are_not_taken_over(&site, &other, read_key_from_table).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn discards_broken_connections() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[("idle_check", "1ms")])?;
-    let all = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = 'atoll'";
-    faults::broken_connections(&site, async || server.number("postgres", all).await).await
+    let terminate_all_sql =
+        "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE application_name = 'atoll'";
+    faults::broken_connections(&site, async || server.query_number("postgres", terminate_all_sql).await).await
 }

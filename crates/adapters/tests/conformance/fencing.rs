@@ -11,30 +11,31 @@ use std::sync::Arc;
 
 /// Checks that a fenced incarnation cannot commit its open transactions, and that others are unaffected.
 async fn check_fencing(open: impl Fn(u64, u32) -> Result<Arc<dyn Site>>) -> TestResult {
-    let (lost, present, next, other_cluster) = (open(1, 1)?, open(1, 2)?, open(1, 12)?, open(2, 1)?);
-    let at = create_accounts(&lost, 1).await?;
-    let writing = async |site: &Arc<dyn Site>, id: i32| {
+    let (ended_site, current_site, other_node_site, other_cluster) =
+        (open(1, 1)?, open(1, 2)?, open(1, 12)?, open(2, 1)?);
+    let replica = create_accounts(&ended_site, 1).await?;
+    let begin_insert = async |site: &Arc<dyn Site>, id: i32| {
         let branch = begin(site, Isolation::ReadCommitted).await?;
-        branch.apply(&at, vec![insert(id, &id.to_string(), 1)]).await?;
+        branch.apply(&replica, vec![insert(id, &id.to_string(), 1)]).await?;
         Ok::<_, Error>(branch)
     };
-    let too_late = writing(&lost, 10).await?;
-    let (other, foreign) = (writing(&next, 11).await?, writing(&other_cluster, 12).await?);
-    present.fence_incarnations(FenceTarget::Incarnation(1)).await?;
+    let fenced_branch = begin_insert(&ended_site, 10).await?;
+    let (other, foreign) = (begin_insert(&other_node_site, 11).await?, begin_insert(&other_cluster, 12).await?);
+    current_site.fence_incarnations(FenceTarget::Incarnation(1)).await?;
     // The fenced incarnation's locks are released immediately.
-    writing(&present, 10).await?.commit().await?;
-    assert!(too_late.commit().await.is_err());
+    begin_insert(&current_site, 10).await?.commit().await?;
+    assert!(fenced_branch.commit().await.is_err());
     other.commit().await?;
     foreign.commit().await?;
 
-    let (too_late, foreign) = (writing(&next, 20).await?, writing(&other_cluster, 21).await?);
-    present.fence_incarnations(FenceTarget::AllOthers).await?;
-    writing(&present, 20).await?.commit().await?;
-    assert!(too_late.commit().await.is_err());
+    let (fenced_branch, foreign) = (begin_insert(&other_node_site, 20).await?, begin_insert(&other_cluster, 21).await?);
+    current_site.fence_incarnations(FenceTarget::AllOthers).await?;
+    begin_insert(&current_site, 20).await?.commit().await?;
+    assert!(fenced_branch.commit().await.is_err());
     foreign.commit().await?;
-    let reading = begin(&present, Isolation::ReadCommitted).await?;
+    let reader = begin(&current_site, Isolation::ReadCommitted).await?;
     for id in [10, 11, 12, 20, 21] {
-        assert!(reading.get(&at, &key(id)).await?.is_some(), "{id}");
+        assert!(reader.get(&replica, &key(id)).await?.is_some(), "{id}");
     }
     Ok(())
 }

@@ -36,17 +36,21 @@ pub const LOCK_TIMEOUT: Duration = Duration::from_millis(150);
 #[derive(Clone, Copy)]
 pub struct EngineCapabilities {
     /// True if branches can be prepared.
-    pub prepares: bool,
+    pub supports_prepare: bool,
     /// True if `Serializable` reads a snapshot and validates it, instead of locking its reads.
     pub optimistic: bool,
     /// True if a dropped index stops being enforced immediately, not only at commit.
-    pub drops_at_once: bool,
+    pub drops_indexes_immediately: bool,
     /// True if NaN and infinity can be stored.
     pub special_floats: bool,
 }
 
-const EMBEDDED: EngineCapabilities =
-    EngineCapabilities { prepares: true, optimistic: true, drops_at_once: true, special_floats: true };
+const EMBEDDED: EngineCapabilities = EngineCapabilities {
+    supports_prepare: true,
+    optimistic: true,
+    drops_indexes_immediately: true,
+    special_floats: true,
+};
 
 /// Creates an embedded engine in a temporary directory.
 pub fn engine() -> CheckResult<(Arc<EmbeddedEngine>, TempDir)> {
@@ -112,21 +116,29 @@ impl Fixture {
 
     pub async fn postgres() -> std::result::Result<Self, Box<dyn std::error::Error>> {
         let server = Server::start().await?;
-        let databases = vec![server.database().await?, server.database().await?];
+        let databases = vec![server.create_database().await?, server.create_database().await?];
         let site = |n: usize| postgres(n as u32 + 1, &server.url(&databases[n]), &[]);
         let sites: [Arc<dyn Site>; 2] = [site(0)?, site(1)?];
-        let capabilities =
-            EngineCapabilities { prepares: true, optimistic: true, drops_at_once: true, special_floats: true };
+        let capabilities = EngineCapabilities {
+            supports_prepare: true,
+            optimistic: true,
+            drops_indexes_immediately: true,
+            special_floats: true,
+        };
         Ok(Fixture { sites, capabilities, server: Backend::Postgres(server), databases, _dir: None })
     }
 
     pub async fn mysql() -> std::result::Result<Self, Box<dyn std::error::Error>> {
         let server = Maria::start().await?;
-        let databases = vec![server.database().await?, server.database().await?];
+        let databases = vec![server.create_database().await?, server.create_database().await?];
         let site = |n: usize| mysql(n as u32 + 1, &server.url(&databases[n]), &[]);
         let sites: [Arc<dyn Site>; 2] = [site(0)?, site(1)?];
-        let capabilities =
-            EngineCapabilities { prepares: true, optimistic: false, drops_at_once: false, special_floats: false };
+        let capabilities = EngineCapabilities {
+            supports_prepare: true,
+            optimistic: false,
+            drops_indexes_immediately: false,
+            special_floats: false,
+        };
         Ok(Fixture { sites, capabilities, server: Backend::Maria(server), databases, _dir: None })
     }
 
@@ -137,11 +149,13 @@ impl Fixture {
     }
 
     /// Updates the statistics on the first site's server.
-    pub async fn analyze(&self, at: &Replica) -> TestResult {
+    pub async fn analyze(&self, replica: &Replica) -> TestResult {
         match &self.server {
             Backend::Store | Backend::Node { .. } => Ok(()),
             Backend::Postgres(server) => server.run(&self.databases[0], "ANALYZE").await,
-            Backend::Maria(server) => server.run(&self.databases[0], &format!("ANALYZE TABLE f{}", at.fragment)).await,
+            Backend::Maria(server) => {
+                server.run(&self.databases[0], &format!("ANALYZE TABLE f{}", replica.fragment)).await
+            }
         }
     }
 
@@ -157,8 +171,8 @@ impl Fixture {
     /// Creates replicas of a table's fragments at the first site, and returns the first one.
     pub async fn create(&self, table: &Arc<Table>) -> Result<Replica> {
         let branch = self.begin(Isolation::ReadCommitted).await?;
-        for at in 0..table.fragments.len() {
-            branch.define(&replica(table, at, self.first_site().id()), None).await?;
+        for fragment_index in 0..table.fragments.len() {
+            branch.define(&replica(table, fragment_index, self.first_site().id()), None).await?;
         }
         branch.commit().await?;
         Ok(replica(table, 0, self.first_site().id()))
@@ -166,21 +180,22 @@ impl Fixture {
 
     /// Creates the `accounts` table with the given number of rows.
     pub async fn accounts(&self, rows: i32) -> Result<Replica> {
-        let at = self.create(&accounts()).await?;
-        self.write(&at, (1..=rows).map(|i| RowChange::Insert(account(i, &format!("{i}@x"), 100))).collect()).await?;
-        Ok(at)
+        let replica = self.create(&accounts()).await?;
+        self.write(&replica, (1..=rows).map(|i| RowChange::Insert(account(i, &format!("{i}@x"), 100))).collect())
+            .await?;
+        Ok(replica)
     }
 
     /// Applies changes in their own transaction.
-    pub async fn write(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()> {
+    pub async fn write(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
         let branch = self.begin(Isolation::ReadCommitted).await?;
-        branch.apply(at, changes).await?;
+        branch.apply(replica, changes).await?;
         branch.commit().await.map(|_| ())
     }
 
     /// Returns the committed rows in key order.
-    pub async fn rows(&self, at: &Replica) -> Result<Vec<Row>> {
-        rows(&*self.begin(Isolation::ReadCommitted).await?, at, full_scan(at)).await
+    pub async fn rows(&self, replica: &Replica) -> Result<Vec<Row>> {
+        rows(&*self.begin(Isolation::ReadCommitted).await?, replica, full_scan(replica)).await
     }
 }
 
@@ -209,8 +224,8 @@ pub async fn begin(site: &Arc<dyn Site>, isolation: Isolation) -> Result<Arc<dyn
     site.begin(BranchOptions { isolation, lock_timeout: LOCK_TIMEOUT, ..BranchOptions::default() }).await
 }
 
-pub fn replica(table: &Arc<Table>, at: usize, site: SiteId) -> Replica {
-    Replica { site, fragment: table.fragments[at].id, table: table.clone() }
+pub fn replica(table: &Arc<Table>, fragment_index: usize, site: SiteId) -> Replica {
+    Replica { site, fragment: table.fragments[fragment_index].id, table: table.clone() }
 }
 
 fn fresh_id() -> u32 {
@@ -259,7 +274,7 @@ pub fn table(name: &str, columns: Vec<Column>, key: usize, indexes: Vec<Index>) 
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: Default::default(),
-        splitting: Default::default(),
+        repartitioning: Default::default(),
     }
 }
 
@@ -271,7 +286,7 @@ pub fn fragment(name: &str, bounds: FragmentBounds) -> Fragment {
         replicas: vec![SiteId(1), SiteId(2)],
         adopted: Default::default(),
         joining: Default::default(),
-        behind: Default::default(),
+        stale_replicas: Default::default(),
         lost: false,
     }
 }
@@ -287,7 +302,7 @@ pub fn accounts() -> Arc<Table> {
 }
 
 /// Like `accounts`, but in two fragments by `id`, so that the uniqueness of `email` spans fragments.
-pub fn fragmented() -> Arc<Table> {
+pub fn fragmented_accounts() -> Arc<Table> {
     let mut table = (*accounts()).clone();
     table.fragmentation = Fragmentation::Hash(vec![ColumnId(1)]);
     table.fragments =
@@ -316,9 +331,9 @@ pub fn update(old: Row, new: Row) -> RowChange {
 }
 
 /// Returns a request to scan all rows and columns.
-pub fn full_scan(at: &Replica) -> ScanRequest {
+pub fn full_scan(replica: &Replica) -> ScanRequest {
     ScanRequest {
-        columns: (0..at.table.columns.len()).collect(),
+        columns: (0..replica.table.columns.len()).collect(),
         index: None,
         range: KeyRange::ALL,
         reverse: false,
@@ -328,16 +343,16 @@ pub fn full_scan(at: &Replica) -> ScanRequest {
 }
 
 /// Runs a scan and returns its rows.
-pub async fn rows(branch: &dyn Branch, at: &Replica, request: ScanRequest) -> Result<Vec<Row>> {
+pub async fn rows(branch: &dyn Branch, replica: &Replica, request: ScanRequest) -> Result<Vec<Row>> {
     let columns = request.columns.clone();
-    let batches: Vec<_> = branch.scan(at, request)?.try_collect().await?;
+    let batches: Vec<_> = branch.scan(replica, request)?.try_collect().await?;
     let mut rows = vec![];
     for batch in batches {
         for n in 0..batch.num_rows() {
             let cells = columns.iter().zip(batch.columns());
             rows.push(
                 cells
-                    .map(|(at_column, array)| value_at(array, n, &at.table.columns[*at_column].ty))
+                    .map(|(position, array)| value_at(array, n, &replica.table.columns[*position].ty))
                     .collect::<Result<_>>()?,
             );
         }
@@ -346,25 +361,25 @@ pub async fn rows(branch: &dyn Branch, at: &Replica, request: ScanRequest) -> Re
 }
 
 /// Runs a scan and returns its row count.
-pub async fn count(branch: &dyn Branch, at: &Replica, request: ScanRequest) -> Result<usize> {
-    let batches: Vec<_> = branch.scan(at, request)?.try_collect().await?;
+pub async fn count(branch: &dyn Branch, replica: &Replica, request: ScanRequest) -> Result<usize> {
+    let batches: Vec<_> = branch.scan(replica, request)?.try_collect().await?;
     Ok(batches.iter().map(|batch| batch.num_rows()).sum())
 }
 
-pub async fn lock(branch: &dyn Branch, at: &Replica, id: i32) -> Result<LockedRow> {
-    let mut locked = branch.lock(at, &[key(id)], LockMode::Exclusive, LockWait::Wait).await?;
+pub async fn lock(branch: &dyn Branch, replica: &Replica, id: i32) -> Result<LockedRow> {
+    let mut locked = branch.lock(replica, &[key(id)], LockMode::Exclusive, LockWait::Wait).await?;
     locked.pop().ok_or_else(|| Error::internal("lock returned no result for the key"))
 }
 
 /// Locks an account and sets its balance.
-pub async fn set(branch: &dyn Branch, at: &Replica, id: i32, balance: i64) -> Result<()> {
-    let old = lock(branch, at, id).await?.row.ok_or_else(|| Error::internal("no such row"))?;
+pub async fn set_balance(branch: &dyn Branch, replica: &Replica, id: i32, balance: i64) -> Result<()> {
+    let old = lock(branch, replica, id).await?.row.ok_or_else(|| Error::internal("no such row"))?;
     let mut new = old.clone();
     new[2] = Value::Int8(balance);
-    branch.apply(at, vec![update(old, new)]).await
+    branch.apply(replica, vec![update(old, new)]).await
 }
 
 /// Returns the error kind, or `None` on success.
-pub fn failure<T>(outcome: Result<T>) -> Option<ErrorKind> {
+pub fn error_kind_of<T>(outcome: Result<T>) -> Option<ErrorKind> {
     outcome.map_err(|e| e.kind()).err()
 }

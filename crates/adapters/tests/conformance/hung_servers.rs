@@ -1,7 +1,7 @@
 //! Tests with hung servers, whose connections stay open but never respond.
 
 use crate::faults::{create_accounts_with_domain, wait_until_available};
-use crate::fixture::{TestResult, begin, failure, full_scan, insert, key, lock, mysql, postgres};
+use crate::fixture::{TestResult, begin, error_kind_of, full_scan, insert, key, lock, mysql, postgres};
 use crate::maria::Maria;
 use crate::server::Server;
 use atoll_model::{ErrorKind, Outcome};
@@ -23,9 +23,9 @@ struct StoppedServer(u32);
 impl StoppedServer {
     fn new(process: Option<u32>) -> Result<Self, Box<dyn std::error::Error>> {
         let stopped = StoppedServer(process.ok_or("the server is not running")?);
-        let began = Instant::now();
+        let start = Instant::now();
         // Repeat the signal. Until one thread has handled it, the others keep running and may start new processes.
-        while began.elapsed() < TEST_TIMEOUT {
+        while start.elapsed() < TEST_TIMEOUT {
             stopped.signal("-STOP");
             if stopped.processes().iter().all(|id| is_stopped(id)) {
                 return Ok(stopped);
@@ -66,47 +66,47 @@ impl Drop for StoppedServer {
 /// afterwards.
 async fn check_hang_is_detected(site: &Arc<dyn Site>, process: Option<u32>) -> TestResult {
     // More data than the two pages that a scan buffers.
-    let at = create_accounts_with_domain(site, 50_000, &"x".repeat(400)).await?;
+    let replica = create_accounts_with_domain(site, 50_000, &"x".repeat(400)).await?;
     let reader = begin(site, Isolation::ReadCommitted).await?;
-    let mut scan = reader.scan(&at, full_scan(&at))?;
+    let mut scan = reader.scan(&replica, full_scan(&replica))?;
     scan.next().await.ok_or("rows")??;
     let locker = begin(site, Isolation::ReadCommitted).await?;
-    lock(&*locker, &at, 1).await?;
-    let committing = begin(site, Isolation::ReadCommitted).await?;
-    committing.apply(&at, vec![insert(-1, "who knows", 1)]).await?;
+    lock(&*locker, &replica, 1).await?;
+    let writer = begin(site, Isolation::ReadCommitted).await?;
+    writer.apply(&replica, vec![insert(-1, "who knows", 1)]).await?;
 
     let stopped = StoppedServer::new(process)?;
     let second = key(2);
-    let began = Instant::now();
+    let start = Instant::now();
     let scanned = async {
         while let Some(batch) = scan.next().await {
             batch?;
         }
         Ok(())
     };
-    let (scanned, fetched, committed) = tokio::join!(scanned, locker.get(&at, &second), committing.commit());
-    assert!(began.elapsed() < TEST_TIMEOUT, "{:?}", began.elapsed());
-    assert_eq!(failure::<()>(scanned), Some(ErrorKind::SiteUnavailable), "a truncated scan must fail");
-    assert_eq!(failure(fetched), Some(ErrorKind::SiteUnavailable));
+    let (scanned, fetched, committed) = tokio::join!(scanned, locker.get(&replica, &second), writer.commit());
+    assert!(start.elapsed() < TEST_TIMEOUT, "{:?}", start.elapsed());
+    assert_eq!(error_kind_of::<()>(scanned), Some(ErrorKind::SiteUnavailable), "a truncated scan must fail");
+    assert_eq!(error_kind_of(fetched), Some(ErrorKind::SiteUnavailable));
     let committed = committed.expect_err("the server did not respond");
     assert_eq!(committed.outcome(), Outcome::Indeterminate, "{committed:?}");
     // The next request fails quickly, either with the recorded error or after the site's other pool has detected the
     // hang.
-    let began = Instant::now();
+    let start = Instant::now();
     assert_eq!(
-        failure(begin(site, Isolation::ReadCommitted).await?.get(&at, &second).await),
+        error_kind_of(begin(site, Isolation::ReadCommitted).await?.get(&replica, &second).await),
         Some(ErrorKind::SiteUnavailable)
     );
-    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
 
     drop(stopped);
-    wait_until_available(site, &at).await?;
+    wait_until_available(site, &replica).await?;
     // The locks of abandoned transactions are released too.
     drop(locker);
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let next = begin(site, Isolation::ReadCommitted).await?;
-        match lock(&*next, &at, 1).await {
+        match lock(&*next, &replica, 1).await {
             Ok(_) => return Ok(()),
             Err(error) if Instant::now() > deadline => return Err(error.into()),
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
@@ -116,17 +116,17 @@ async fn check_hang_is_detected(site: &Arc<dyn Site>, process: Option<u32>) -> T
 
 /// Checks that a statement may outlast the probe timeouts as long as the site responds to probes.
 async fn check_slow_statement_succeeds(site: &Arc<dyn Site>) -> TestResult {
-    let at = create_accounts_with_domain(site, 3, "x").await?;
+    let replica = create_accounts_with_domain(site, 3, "x").await?;
     let holder = begin(site, Isolation::ReadCommitted).await?;
-    lock(&*holder, &at, 1).await?;
+    lock(&*holder, &replica, 1).await?;
     let long_timeout = BranchOptions { lock_timeout: Duration::from_secs(60), ..BranchOptions::default() };
-    let waiting = site.begin(long_timeout).await?;
+    let waiter = site.begin(long_timeout).await?;
     let release = async {
         tokio::time::sleep(Duration::from_millis(1500)).await;
         holder.rollback();
     };
-    let (waited, ()) = tokio::join!(lock(&*waiting, &at, 1), release);
-    waited?;
+    let (lock_result, ()) = tokio::join!(lock(&*waiter, &replica, 1), release);
+    lock_result?;
     Ok(())
 }
 

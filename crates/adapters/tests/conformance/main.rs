@@ -2,6 +2,7 @@
 //! handling of network faults on remote engines.
 
 mod answers;
+mod application_name;
 mod caches;
 mod deferred_inserts;
 mod definitions;
@@ -15,7 +16,6 @@ mod fixture;
 mod hung_servers;
 mod locks;
 mod maria;
-mod marks;
 mod members;
 mod proxy;
 mod queries;

@@ -6,7 +6,7 @@ use mysql_async::prelude::Queryable as _;
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
+type QueryResult<T> = Result<T, Box<dyn std::error::Error>>;
 
 /// A MariaDB server for one test.
 pub struct Maria {
@@ -32,21 +32,21 @@ impl Maria {
     }
 
     /// Creates a database and returns its name.
-    pub async fn database(&self) -> Outcome<String> {
+    pub async fn create_database(&self) -> QueryResult<String> {
         let name = format!("test{}", self.databases.fetch_add(1, Ordering::Relaxed));
         self.run("app", &format!("CREATE DATABASE {name}")).await?;
         Ok(name)
     }
 
     /// Runs statements directly on the server.
-    pub async fn run(&self, database: &str, sql: &str) -> Outcome<()> {
+    pub async fn run(&self, database: &str, sql: &str) -> QueryResult<()> {
         let mut conn = Conn::from_url(self.url(database)).await?;
         conn.query_drop(sql).await?;
         Ok(conn.disconnect().await?)
     }
 
     /// Runs a query that returns one number.
-    pub async fn number(&self, database: &str, sql: &str) -> Outcome<i64> {
+    pub async fn query_number(&self, database: &str, sql: &str) -> QueryResult<i64> {
         let mut conn = Conn::from_url(self.url(database)).await?;
         let number = conn.query_first(sql).await?.ok_or("no row")?;
         conn.disconnect().await?;

@@ -1,8 +1,8 @@
 //! Tests of the requirements for replica group members: each problem is reported, and the statements in the hint fix
 //! it.
 
-use crate::faults::{CheckResult, adopted, create_accounts};
-use crate::fixture::{TestResult, begin, failure, insert, mysql, postgres};
+use crate::faults::{CheckResult, adopted_replica, create_accounts};
+use crate::fixture::{TestResult, begin, error_kind_of, insert, mysql, postgres};
 use crate::maria::Maria;
 use crate::server::Server;
 use atoll_e2e::server::{PostgreSql, Server as _};
@@ -36,15 +36,15 @@ async fn wait_until(done: impl AsyncFn() -> bool) {
 async fn checks_postgres_server_settings() -> TestResult {
     let mut server = Server::start().await?;
     server.run("postgres", "CREATE ROLE \"plain one\" LOGIN PASSWORD 's3cret'").await?;
-    let database = server.database().await?;
+    let database = server.create_database().await?;
     let url = server.url(&database).replace("postgres:s3cret", "plain%20one:s3cret");
     let site = postgres(1, &url, &[])?;
     let fix = assert_rejected(site.check_member().await, &["it does not flush its commits (fsync = off)"]);
     assert!(fix.contains("ALTER SYSTEM SET fsync = on"), "{fix}");
     server.crash();
-    assert_eq!(failure(site.check_member().await), Some(ErrorKind::SiteUnavailable));
+    assert_eq!(error_kind_of(site.check_member().await), Some(ErrorKind::SiteUnavailable));
     server.settings.push("fsync=on".into());
-    server.start_again().await?;
+    server.restart().await?;
     wait_until(async || site.check_member().await.is_ok()).await;
 
     // A subscription in another database is irrelevant.
@@ -72,11 +72,11 @@ async fn rejects_postgres_standby() -> TestResult {
     let primary = PostgreSql::start();
     let standby = Standby::start(&primary);
     let site = postgres(1, &format!("postgres://postgres@{}/postgres", standby.address()), &[])?;
-    let unflushed = "it does not flush its commits (fsync = off)";
-    let fix = assert_rejected(site.check_member().await, &["it is a standby", unflushed]);
+    let fsync_off_reason = "it does not flush its commits (fsync = off)";
+    let fix = assert_rejected(site.check_member().await, &["it is a standby", fsync_off_reason]);
     assert!(fix.starts_with("SELECT pg_promote();"), "{fix}");
     standby.promote();
-    assert_rejected(site.check_member().await, &[unflushed]);
+    assert_rejected(site.check_member().await, &[fsync_off_reason]);
     Ok(())
 }
 
@@ -84,29 +84,29 @@ async fn rejects_postgres_standby() -> TestResult {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgres_commits_are_flushed() -> TestResult {
     let server = Server::start().await?;
-    let at = create_accounts(&postgres(1, &server.url("postgres"), &[])?, 0).await?;
-    let table = format!("atoll.f{}", at.fragment);
+    let replica = create_accounts(&postgres(1, &server.url("postgres"), &[])?, 0).await?;
+    let table = format!("atoll.f{}", replica.fragment);
     let add_column = format!("ALTER TABLE {table} ADD noted text DEFAULT current_setting('synchronous_commit')");
     server.run("postgres", &add_column).await?;
     let set = async |value: &str| {
         server.run("postgres", &format!("ALTER SYSTEM SET synchronous_commit = {value}")).await?;
         server.run("postgres", "SELECT pg_reload_conf()").await?;
         let is_set = format!("SELECT (current_setting('synchronous_commit') = '{value}')::int::bigint");
-        wait_until(async || server.number("postgres", &is_set).await.is_ok_and(|is| is == 1)).await;
+        wait_until(async || server.query_number("postgres", &is_set).await.is_ok_and(|is| is == 1)).await;
         TestResult::Ok(())
     };
     let cases =
         [("off", true, "local"), ("on", true, "on"), ("remote_apply", true, "remote_apply"), ("on", false, "off")];
-    for (id, (default, synchronous_commit, used)) in (1..).zip(cases) {
+    for (id, (default, synchronous_commit, expected_setting)) in (1..).zip(cases) {
         set(default).await?;
         let site = postgres(1, &server.url("postgres"), &[("pool_size", "1")])?;
         begin(&site, Isolation::ReadCommitted).await?.take_snapshot().await?;
         set("off").await?;
         let branch = site.begin(BranchOptions { synchronous_commit, ..BranchOptions::default() }).await?;
-        branch.apply(&at, vec![insert(id, &format!("{id}@x"), 1)]).await?;
+        branch.apply(&replica, vec![insert(id, &format!("{id}@x"), 1)]).await?;
         branch.commit().await?;
-        let noted = format!("SELECT count(*) FROM {table} WHERE id = {id} AND noted = '{used}'");
-        assert_eq!(server.number("postgres", &noted).await?, 1, "{default}");
+        let count_sql = format!("SELECT count(*) FROM {table} WHERE id = {id} AND noted = '{expected_setting}'");
+        assert_eq!(server.query_number("postgres", &count_sql).await?, 1, "{default}");
     }
     Ok(())
 }
@@ -127,7 +127,7 @@ async fn checks_postgres_tables() -> TestResult {
         CREATE TRIGGER below BEFORE INSERT ON part FOR EACH ROW EXECUTE FUNCTION f()";
     server.run("postgres", sql).await?;
     let site = postgres(1, &server.url("postgres").replace("postgres:s3cret", "plain:s3cret"), &[])?;
-    let check = async |name| site.check_member_table(&adopted(site.id(), name, SqlType::Int4)).await;
+    let check = async |name| site.check_member_table(&adopted_replica(site.id(), name, SqlType::Int4)).await;
     check("public.it's").await?;
     check("public.missing").await?;
     let reasons = [
@@ -145,7 +145,7 @@ async fn checks_postgres_tables() -> TestResult {
 }
 
 /// Creates a user with exactly these privileges and returns its URL.
-async fn user(server: &Maria, name: &str, privileges: &str) -> CheckResult<String> {
+async fn create_user(server: &Maria, name: &str, privileges: &str) -> CheckResult<String> {
     let sql = format!("CREATE USER {name}@'%' IDENTIFIED BY 's3cret'; GRANT {privileges} TO {name}@'%'");
     server.run("app", &sql).await?;
     Ok(server.url("app").replace("app:", &format!("{name}:")))
@@ -163,13 +163,13 @@ async fn checks_mysql_server_settings() -> TestResult {
     server.run("app", &assert_rejected(site.check_member().await, &reasons)).await?;
     site.check_member().await?;
 
-    let of_sessions = if is_mysql { "transaction_read_only" } else { "tx_read_only" };
-    for name in ["read_only", of_sessions] {
+    let session_default_variable = if is_mysql { "transaction_read_only" } else { "tx_read_only" };
+    for name in ["read_only", session_default_variable] {
         server.run("app", &format!("SET GLOBAL {name} = ON")).await?;
         let site = mysql(1, &server.url("app"), &[])?;
         server.run("app", &assert_rejected(site.check_member().await, &[&format!("it is read-only ({name})")])).await?;
         site.check_member().await?;
-        if name == of_sessions {
+        if name == session_default_variable {
             create_accounts(&site, 1).await?;
         }
     }
@@ -189,23 +189,23 @@ async fn checks_mysql_server_settings() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejects_mysql_replicas() -> TestResult {
-    let flushing = ["innodb-flush-log-at-trx-commit=1", "sync-binlog=1", "log-bin=log"];
-    let primary = Maria::start_with(&[&flushing[..], &["server-id=1"]].concat()).await?;
-    let replica = Maria::start_with(&[&flushing[..], &["server-id=2"]].concat()).await?;
+    let durable_settings = ["innodb-flush-log-at-trx-commit=1", "sync-binlog=1", "log-bin=log"];
+    let primary = Maria::start_with(&[&durable_settings[..], &["server-id=1"]].concat()).await?;
+    let replica = Maria::start_with(&[&durable_settings[..], &["server-id=2"]].concat()).await?;
     let is_mysql = replica.server.is_mysql();
     let site = mysql(1, &replica.url("app"), &[])?;
-    let plain = mysql(1, &user(&replica, "plain", "ALL ON app.*").await?, &[])?;
+    let unprivileged_site = mysql(1, &create_user(&replica, "plain", "ALL ON app.*").await?, &[])?;
     if is_mysql {
         let reasons = ["the site's user is not permitted to check whether it replicates from another server"];
-        replica.run("app", &assert_rejected(plain.check_member().await, &reasons)).await?;
+        replica.run("app", &assert_rejected(unprivileged_site.check_member().await, &reasons)).await?;
     }
-    plain.check_member().await?;
+    unprivileged_site.check_member().await?;
 
     let port = primary.server.address().port();
     let source = format!("it replicates from 127.0.0.1:{port}");
     for (n, name) in ["", "named"].into_iter().enumerate() {
         primary.run("app", if is_mysql { "RESET BINARY LOGS AND GTIDS" } else { "RESET MASTER" }).await?;
-        let (follow, start) = match is_mysql {
+        let (configure_replication, start) = match is_mysql {
             true => (
                 format!(
                     "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {port}, SOURCE_USER = 'app', \
@@ -222,24 +222,24 @@ async fn rejects_mysql_replicas() -> TestResult {
             ),
         };
         // Stopped replication counts too, because it would start with the server.
-        replica.run("app", &follow).await?;
+        replica.run("app", &configure_replication).await?;
         assert_rejected(site.check_member().await, &[&source]);
 
         replica.run("app", start).await?;
         primary.run("app", &format!("CREATE TABLE t{n} (id int PRIMARY KEY)")).await?;
-        wait_until(async || replica.number("app", &format!("SELECT COUNT(*) FROM t{n}")).await.is_ok()).await;
-        let seen = if is_mysql { &source } else { "it replicates from another server" };
-        let generic_fix = assert_rejected(plain.check_member().await, &[seen]);
+        wait_until(async || replica.query_number("app", &format!("SELECT COUNT(*) FROM t{n}")).await.is_ok()).await;
+        let unprivileged_reason = if is_mysql { &source } else { "it replicates from another server" };
+        let generic_fix = assert_rejected(unprivileged_site.check_member().await, &[unprivileged_reason]);
         let fix = assert_rejected(site.check_member().await, &[&source]);
         // A server that is the source of replication is accepted.
         mysql(1, &primary.url("app"), &[])?.check_member().await?;
         // Without the privilege, MariaDB does not reveal the names of its replication connections.
         replica.run("app", if name.is_empty() { &fix } else { &generic_fix }).await?;
         if !is_mysql && !name.is_empty() {
-            replica.run("app", &assert_rejected(plain.check_member().await, &[&source])).await?;
+            replica.run("app", &assert_rejected(unprivileged_site.check_member().await, &[&source])).await?;
         }
         site.check_member().await?;
-        plain.check_member().await?;
+        unprivileged_site.check_member().await?;
     }
     Ok(())
 }
@@ -254,7 +254,7 @@ async fn checks_mysql_tables() -> TestResult {
     server.run("app", sql).await?;
     let check = async |url: &str, name| {
         let site = mysql(1, url, &[])?;
-        site.check_member_table(&adopted(site.id(), name, SqlType::Int4)).await
+        site.check_member_table(&adopted_replica(site.id(), name, SqlType::Int4)).await
     };
     let url = server.url("app");
     check(&url, "it's").await?;
@@ -262,9 +262,9 @@ async fn checks_mysql_tables() -> TestResult {
     let reasons =
         ["it has trigger `a``b`", "it has foreign key `up`", "foreign key `down` of `other`.`child` refers to it"];
 
-    let owner = user(&server, "owner", "ALL ON `a_p`.*").await?;
+    let owner = create_user(&server, "owner", "ALL ON `a_p`.*").await?;
     assert_rejected(check(&owner, "It's").await, &reasons[..2]);
-    let writer = user(&server, "writer", "SELECT, INSERT, UPDATE, DELETE ON app.*").await?;
+    let writer = create_user(&server, "writer", "SELECT, INSERT, UPDATE, DELETE ON app.*").await?;
     if server.server.is_mysql() {
         let unseen = ["the site's user is not permitted to check whether it has triggers"];
         server.run("app", &assert_rejected(check(&writer, "it's").await, &unseen)).await?;

@@ -12,28 +12,28 @@ use tokio::net::{TcpListener, TcpStream};
 ///
 /// `is_response_complete` returns true if the given bytes complete a response. Closing earlier could make the server
 /// stop partway through.
-pub async fn cutting_proxy(
-    to: SocketAddr,
-    at: &'static str,
-    ends: fn(&[u8]) -> bool,
+pub async fn response_dropping_proxy(
+    server_address: SocketAddr,
+    trigger: &'static str,
+    is_response_complete: fn(&[u8]) -> bool,
 ) -> CheckResult<(SocketAddr, Arc<AtomicBool>)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let armed = Arc::new(AtomicBool::new(false));
-    let cuts = armed.clone();
+    let is_armed = armed.clone();
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            let cuts = cuts.clone();
+            let is_armed = is_armed.clone();
             tokio::spawn(async move {
-                let Ok(server) = TcpStream::connect(to).await else { return };
+                let Ok(server) = TcpStream::connect(server_address).await else { return };
                 let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
                     (client.into_split(), server.into_split());
-                let cut = AtomicBool::new(false);
+                let drop_response = AtomicBool::new(false);
                 let forward = async {
                     let mut buffer = vec![0; 1 << 16];
                     while let Ok(n @ 1..) = from_client.read(&mut buffer).await {
-                        if cuts.load(Ordering::Relaxed) && String::from_utf8_lossy(&buffer[..n]).contains(at) {
-                            cut.store(true, Ordering::Relaxed);
+                        if is_armed.load(Ordering::Relaxed) && String::from_utf8_lossy(&buffer[..n]).contains(trigger) {
+                            drop_response.store(true, Ordering::Relaxed);
                         }
                         if to_server.write_all(&buffer[..n]).await.is_err() {
                             return;
@@ -44,11 +44,11 @@ pub async fn cutting_proxy(
                     let mut buffer = vec![0; 1 << 16];
                     while let Ok(n @ 1..) = from_server.read(&mut buffer).await {
                         // The server executes the command, but the client does not get the response.
-                        let is_over = match cut.load(Ordering::Relaxed) {
-                            true => ends(&buffer[..n]),
+                        let should_close = match drop_response.load(Ordering::Relaxed) {
+                            true => is_response_complete(&buffer[..n]),
                             false => to_client.write_all(&buffer[..n]).await.is_err(),
                         };
-                        if is_over {
+                        if should_close {
                             return;
                         }
                     }
@@ -68,15 +68,15 @@ pub fn is_postgres_response_complete(response: &[u8]) -> bool {
 /// Returns true if the bytes complete the response to a multi-statement query. Each statement's packet has a flag for
 /// more results.
 pub fn is_mariadb_response_complete(mut responses: &[u8]) -> bool {
-    const MORE_FOLLOW: u8 = 8;
-    let mut last = false;
-    while let [low, middle, high, _number, rest @ ..] = responses {
+    const SERVER_MORE_RESULTS_EXISTS: u8 = 8;
+    let mut is_complete = false;
+    while let [low, middle, high, _sequence_id, rest @ ..] = responses {
         let length = u32::from_le_bytes([*low, *middle, *high, 0]) as usize;
         let Some((packet, others)) = rest.split_at_checked(length) else { return false };
         // An OK packet has the affected rows and the insert id, both 0 here, followed by the status flags. Any other
         // packet ends the response.
-        last = !matches!(packet, [0, 0, 0, state, ..] if state & MORE_FOLLOW != 0);
+        is_complete = !matches!(packet, [0, 0, 0, status_flags, ..] if status_flags & SERVER_MORE_RESULTS_EXISTS != 0);
         responses = others;
     }
-    last
+    is_complete
 }

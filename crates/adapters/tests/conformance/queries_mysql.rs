@@ -1,9 +1,11 @@
 //! Tests of queries at MySQL sites: the exact SQL text, and tables with their own collations.
 
-use crate::faults::adopted;
-use crate::fixture::{Fixture, TestResult, begin, column, failure, insert, key, mysql, table, text};
+use crate::faults::adopted_replica;
+use crate::fixture::{Fixture, TestResult, begin, column, error_kind_of, insert, key, mysql, table, text};
 use crate::maria::Maria;
-use crate::queries::{aggregate, column_ref, compare, count, equal, query_rows, select_all, text_literal, values};
+use crate::queries::{
+    aggregate, column_ref, compare, count, equal, query_rows, select_all, select_exprs, text_literal,
+};
 use crate::reads::create_large_table;
 use atoll_model::{ErrorKind, FragmentId, Row, SiteId, SqlType, Table, Value};
 use atoll_ports::query::{Aggregate, Arithmetic, Comparison, SiteExpr, SiteQuery, SortKey, Source, SourceJoin};
@@ -40,84 +42,92 @@ fn site() -> atoll_model::Result<Arc<dyn Site>> {
 #[test]
 fn generates_expected_sql() -> TestResult {
     let site = site()?;
-    let (own, other) = (things_replica(None), things_replica(Some("shop.Things")));
-    let exactly =
-        |at: &Replica, filter: SiteExpr| SiteQuery { filter: vec![filter], ..values(at, vec![column_ref(at, 0)]) };
+    let (managed, external) = (things_replica(None), things_replica(Some("shop.Things")));
+    let filtered = |replica: &Replica, filter: SiteExpr| SiteQuery {
+        filter: vec![filter],
+        ..select_exprs(replica, vec![column_ref(replica, 0)])
+    };
     let sort = |expr: SiteExpr, descending: bool, nulls_first: bool| SortKey { expr, descending, nulls_first };
-    let multiplied = |at: &Replica, position: usize| {
+    let multiplied = |replica: &Replica, position: usize| {
         let ty = SqlType::Numeric(Some((38, 4)));
         SiteExpr::Arithmetic(
             Arithmetic::Multiply,
-            Box::new(column_ref(at, position)),
-            Box::new(column_ref(at, position)),
+            Box::new(column_ref(replica, position)),
+            Box::new(column_ref(replica, position)),
             ty,
         )
     };
-    let like =
-        |at: &Replica, pattern: &str| SiteExpr::Like(Box::new(column_ref(at, 1)), Box::new(text_literal(pattern)));
-    let mut joined =
-        values(&own, vec![column_ref(&own, 0), SiteExpr::Column { source: 1, position: 2, ty: SqlType::Text }]);
+    let like = |replica: &Replica, pattern: &str| {
+        SiteExpr::Like(Box::new(column_ref(replica, 1)), Box::new(text_literal(pattern)))
+    };
+    let mut joined = select_exprs(
+        &managed,
+        vec![column_ref(&managed, 0), SiteExpr::Column { source: 1, position: 2, ty: SqlType::Text }],
+    );
     joined.sources.push(Source {
-        replica: other.clone(),
-        beside: vec![],
+        replica: external.clone(),
+        extra_fragments: vec![],
         join: SourceJoin::Left(vec![equal(
-            column_ref(&own, 2),
+            column_ref(&managed, 2),
             SiteExpr::Column { source: 1, position: 2, ty: SqlType::Text },
         )]),
     });
-    let having = |at: &Replica| SiteQuery {
-        group: Some(vec![column_ref(at, 1)]),
-        having: vec![compare(Comparison::Greater, column_ref(at, 1), text_literal("x"))],
-        ..values(at, vec![column_ref(at, 1), count()])
+    let having = |replica: &Replica| SiteQuery {
+        group: Some(vec![column_ref(replica, 1)]),
+        having: vec![compare(Comparison::Greater, column_ref(replica, 1), text_literal("x"))],
+        ..select_exprs(replica, vec![column_ref(replica, 1), count()])
     };
     let sum = SiteExpr::Arithmetic(
         Arithmetic::Add,
-        Box::new(column_ref(&own, 0)),
+        Box::new(column_ref(&managed, 0)),
         Box::new(SiteExpr::Value(SqlType::Int4, Value::Int4(-1))),
         SqlType::Int4,
     );
-    for (query, want) in [
+    for (query, expected) in [
         (
-            exactly(&own, equal(column_ref(&own, 1), text_literal("it's"))),
+            filtered(&managed, equal(column_ref(&managed, 1), text_literal("it's"))),
             "SELECT s0.`c1` FROM `app`.`f7` s0 WHERE (s0.`c2` = 'it''s')",
         ),
         (
-            exactly(&own, equal(column_ref(&own, 1), text_literal("a\\"))),
+            filtered(&managed, equal(column_ref(&managed, 1), text_literal("a\\"))),
             "SELECT s0.`c1` FROM `app`.`f7` s0 WHERE (s0.`c2` = X'615c')",
         ),
         (
-            exactly(&other, equal(column_ref(&other, 1), text_literal("a"))),
+            filtered(&external, equal(column_ref(&external, 1), text_literal("a"))),
             "SELECT s0.`id` FROM `shop`.`Things` s0 WHERE (CAST(s0.`s` AS BINARY) = 'a')",
         ),
-        (exactly(&own, like(&own, "a%")), "SELECT s0.`c1` FROM `app`.`f7` s0 WHERE (s0.`c2` LIKE 'a%' ESCAPE X'5C')"),
         (
-            exactly(&other, like(&other, "a\\_")),
+            filtered(&managed, like(&managed, "a%")),
+            "SELECT s0.`c1` FROM `app`.`f7` s0 WHERE (s0.`c2` LIKE 'a%' ESCAPE X'5C')",
+        ),
+        (
+            filtered(&external, like(&external, "a\\_")),
             "SELECT s0.`id` FROM `shop`.`Things` s0 WHERE (CONVERT(CAST(s0.`s` AS BINARY) USING utf8mb4) COLLATE utf8mb4_bin \
              LIKE CONVERT(X'615c5f' USING utf8mb4) COLLATE utf8mb4_bin ESCAPE X'5C')",
         ),
         (
-            exactly(&other, column_ref(&other, 5)),
+            filtered(&external, column_ref(&external, 5)),
             "SELECT s0.`id` FROM `shop`.`Things` s0 WHERE (CASE WHEN s0.`b` IN (0, 1) OR s0.`b` IS NULL THEN s0.`b` \
              ELSE 9223372036854775807 + s0.`b` * s0.`b` END)",
         ),
         (
             SiteQuery {
-                order: vec![sort(column_ref(&own, 2), false, false), sort(column_ref(&own, 0), true, true)],
+                order: vec![sort(column_ref(&managed, 2), false, false), sort(column_ref(&managed, 0), true, true)],
                 limit: Some(5),
                 offset: 2,
-                ..values(&own, vec![column_ref(&own, 0)])
+                ..select_exprs(&managed, vec![column_ref(&managed, 0)])
             },
             "SELECT s0.`c1` FROM `app`.`f7` s0 ORDER BY s0.`c3` IS NULL, s0.`c3`, s0.`c1` DESC LIMIT 5 OFFSET 2",
         ),
         (
             SiteQuery {
                 order: vec![
-                    sort(column_ref(&own, 2), true, true),
-                    sort(column_ref(&own, 3), true, false),
-                    sort(column_ref(&own, 5), false, true),
+                    sort(column_ref(&managed, 2), true, true),
+                    sort(column_ref(&managed, 3), true, false),
+                    sort(column_ref(&managed, 5), false, true),
                 ],
                 offset: 2,
-                ..values(&own, vec![column_ref(&own, 0)])
+                ..select_exprs(&managed, vec![column_ref(&managed, 0)])
             },
             "SELECT s0.`c1` FROM `app`.`f7` s0 ORDER BY s0.`c3` IS NULL DESC, s0.`c3` DESC, s0.`c4` DESC, s0.`c6` \
              LIMIT 18446744073709551615 OFFSET 2",
@@ -127,43 +137,46 @@ fn generates_expected_sql() -> TestResult {
             "SELECT s0.`c1`, s1.`v` FROM `app`.`f7` s0 LEFT JOIN `shop`.`Things` s1 ON ((s0.`c3` = CAST(s1.`v` AS BINARY)))",
         ),
         (
-            having(&own),
+            having(&managed),
             "SELECT s0.`c2`, count(*), s0.`c2` AS atoll_k0 FROM `app`.`f7` s0 GROUP BY sha2(s0.`c2`, 256) HAVING (atoll_k0 > 'x')",
         ),
         (
             SiteQuery {
-                group: Some(vec![column_ref(&other, 2)]),
-                ..values(&other, vec![column_ref(&other, 2), count()])
+                group: Some(vec![column_ref(&external, 2)]),
+                ..select_exprs(&external, vec![column_ref(&external, 2), count()])
             },
             "SELECT s0.`v`, count(*) FROM `shop`.`Things` s0 GROUP BY CAST(s0.`v` AS BINARY)",
         ),
         (
-            SiteQuery { group: Some(vec![]), outputs: vec![], ..select_all(&own) },
+            SiteQuery { group: Some(vec![]), outputs: vec![], ..select_all(&managed) },
             "SELECT count(*) FROM (SELECT 1, count(*) FROM `app`.`f7` s0) t",
         ),
         (
-            values(&own, vec![sum]),
+            select_exprs(&managed, vec![sum]),
             "SELECT ((s0.`c1` + -1) + 9223372034707292160 - 9223372034707292160 - 9223372034707292160 + 9223372034707292160) \
              FROM `app`.`f7` s0",
         ),
-        (values(&own, vec![multiplied(&own, 3)]), "SELECT (s0.`c4` * s0.`c4`) FROM `app`.`f7` s0"),
+        (select_exprs(&managed, vec![multiplied(&managed, 3)]), "SELECT (s0.`c4` * s0.`c4`) FROM `app`.`f7` s0"),
     ] {
-        assert_eq!(site.statement(&query)?, want);
+        assert_eq!(site.statement(&query)?, expected);
     }
     // Queries that are not pushed down, and the reasons.
     for (query, reason) in [
-        (select_all(&own), "a full scan as a single query is not supported at a MySQL site"),
+        (select_all(&managed), "a full scan as a single query is not supported at a MySQL site"),
         (
-            SiteQuery { order: vec![sort(column_ref(&own, 1), false, false)], ..select_all(&own) },
+            SiteQuery { order: vec![sort(column_ref(&managed, 1), false, false)], ..select_all(&managed) },
             "sorting by text values of unbounded length is not supported at a MySQL site",
         ),
         (
-            values(&own, vec![multiplied(&own, 4), column_ref(&own, 0)]),
+            select_exprs(&managed, vec![multiplied(&managed, 4), column_ref(&managed, 0)]),
             "multiplication at this precision is not supported at a MySQL site",
         ),
-        (exactly(&own, like(&own, "a\\")), "a pattern that ends with a backslash is not supported at a MySQL site"),
         (
-            exactly(&own, equal(column_ref(&own, 6), text_literal("a"))),
+            filtered(&managed, like(&managed, "a\\")),
+            "a pattern that ends with a backslash is not supported at a MySQL site",
+        ),
+        (
+            filtered(&managed, equal(column_ref(&managed, 6), text_literal("a"))),
             "an expression on type character(3) is not supported at a MySQL site",
         ),
     ] {
@@ -182,15 +195,15 @@ async fn compares_bytewise_despite_table_collation() -> TestResult {
     let sql = "CREATE TABLE folded (id int PRIMARY KEY, x varchar(20) CHARACTER SET utf8mb3 COLLATE utf8mb3_general_ci); \
                INSERT INTO folded VALUES (1, 'ä'), (2, 'Ä'), (3, 'a'), (4, 'a '), (5, 'A'), (6, NULL)";
     server.run("app", sql).await?;
-    let at = adopted(site.id(), "folded", SqlType::Varchar(Some(20)));
+    let replica = adopted_replica(site.id(), "folded", SqlType::Varchar(Some(20)));
     let run = async |query: SiteQuery| {
         site.statement(&query)?;
         query_rows(&*begin(&site, Isolation::ReadCommitted).await?, query).await
     };
     let ids = |ids: &[i32]| ids.iter().map(|id| vec![Value::Int4(*id)]).collect::<Vec<Row>>();
-    let x = || column_ref(&at, 1);
-    let order = || vec![SortKey { expr: column_ref(&at, 0), descending: false, nulls_first: false }];
-    for (filter, want) in [
+    let x = || column_ref(&replica, 1);
+    let order = || vec![SortKey { expr: column_ref(&replica, 0), descending: false, nulls_first: false }];
+    for (filter, expected) in [
         (equal(x(), text_literal("a")), &[3][..]),
         (equal(x(), text_literal("ä")), &[1]),
         (compare(Comparison::Greater, x(), text_literal("a")), &[1, 2, 4]),
@@ -199,18 +212,22 @@ async fn compares_bytewise_despite_table_collation() -> TestResult {
         (SiteExpr::Like(Box::new(x()), Box::new(text_literal("A%"))), &[5]),
         (equal(SiteExpr::Coalesce(vec![x(), text_literal("A")], SqlType::Text), text_literal("A")), &[5, 6]),
     ] {
-        let query = SiteQuery { filter: vec![filter.clone()], order: order(), ..values(&at, vec![column_ref(&at, 0)]) };
-        assert_eq!(run(query).await?, ids(want), "{filter:?}");
+        let query = SiteQuery {
+            filter: vec![filter.clone()],
+            order: order(),
+            ..select_exprs(&replica, vec![column_ref(&replica, 0)])
+        };
+        assert_eq!(run(query).await?, ids(expected), "{filter:?}");
     }
     let by_text = vec![SortKey { expr: x(), descending: true, nulls_first: false }];
-    let query = SiteQuery { order: by_text, limit: Some(4), ..values(&at, vec![column_ref(&at, 0)]) };
+    let query = SiteQuery { order: by_text, limit: Some(4), ..select_exprs(&replica, vec![column_ref(&replica, 0)]) };
     assert_eq!(run(query).await?, ids(&[1, 2, 4, 3]));
-    let grouped = SiteQuery { group: Some(vec![x()]), ..values(&at, vec![x(), count()]) };
+    let grouped = SiteQuery { group: Some(vec![x()]), ..select_exprs(&replica, vec![x(), count()]) };
     assert_eq!(run(grouped.clone()).await?.len(), 6);
     let having = vec![compare(Comparison::Less, x(), text_literal("a"))];
     assert_eq!(run(SiteQuery { having, ..grouped }).await?, [[text("A"), Value::Int8(1)]]);
     let extremes = [Aggregate::Min, Aggregate::Max].map(|f| aggregate(f, Some(x()), SqlType::Text)).to_vec();
-    let query = SiteQuery { group: Some(vec![]), ..values(&at, extremes) };
+    let query = SiteQuery { group: Some(vec![]), ..select_exprs(&replica, extremes) };
     assert_eq!(run(query).await?, [[text("A"), text("ä")]]);
     Ok(())
 }
@@ -219,23 +236,23 @@ async fn compares_bytewise_despite_table_collation() -> TestResult {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ignores_server_configuration() -> TestResult {
     let server = Maria::start().await?;
-    let own = if server.server.is_mysql() { "NO_UNSIGNED_SUBTRACTION" } else { "ORACLE" };
+    let engine_mode = if server.server.is_mysql() { "NO_UNSIGNED_SUBTRACTION" } else { "ORACLE" };
     let sql = format!(
         "CREATE TABLE some (id int AUTO_INCREMENT PRIMARY KEY, x varchar(20)); \
                INSERT INTO some VALUES (1, 'b'), (2, 'a\\\\'), (3, 'B'), (4, NULL); \
                SET GLOBAL sql_select_limit = 1, GLOBAL sql_auto_is_null = 1, GLOBAL max_sort_length = 64, GLOBAL sql_big_selects = 0, \
-               GLOBAL max_join_size = 1, GLOBAL time_zone = '+05:00', GLOBAL sql_mode = 'ANSI_QUOTES,PIPES_AS_CONCAT,{own}'"
+               GLOBAL max_join_size = 1, GLOBAL time_zone = '+05:00', GLOBAL sql_mode = 'ANSI_QUOTES,PIPES_AS_CONCAT,{engine_mode}'"
     );
     server.run("app", &sql).await?;
     let site = mysql(1, &server.url("app"), &[])?;
-    let at = adopted(site.id(), "some", SqlType::Varchar(Some(20)));
+    let replica = adopted_replica(site.id(), "some", SqlType::Varchar(Some(20)));
     let run = async |query: SiteQuery| query_rows(&*begin(&site, Isolation::ReadCommitted).await?, query).await;
-    let order = vec![SortKey { expr: column_ref(&at, 1), descending: false, nulls_first: false }];
-    let query = SiteQuery { order, ..values(&at, vec![column_ref(&at, 1)]) };
+    let order = vec![SortKey { expr: column_ref(&replica, 1), descending: false, nulls_first: false }];
+    let query = SiteQuery { order, ..select_exprs(&replica, vec![column_ref(&replica, 1)]) };
     assert_eq!(run(query).await?, [[text("B")], [text("a\\")], [text("b")], [Value::Null]]);
     let is_null = |position: usize| SiteQuery {
-        filter: vec![SiteExpr::IsNull(Box::new(column_ref(&at, position)))],
-        ..values(&at, vec![column_ref(&at, 0)])
+        filter: vec![SiteExpr::IsNull(Box::new(column_ref(&replica, position)))],
+        ..select_exprs(&replica, vec![column_ref(&replica, 0)])
     };
     assert_eq!(run(is_null(1)).await?, [[Value::Int4(4)]]);
     assert!(run(is_null(0)).await?.is_empty());
@@ -245,22 +262,22 @@ async fn ignores_server_configuration() -> TestResult {
 /// A query that is abandoned before its first row is cancelled on the server, and the transaction can continue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancels_query_abandoned_before_first_row() -> TestResult {
-    let world = Fixture::mysql().await?;
-    let at = create_large_table(&world).await?;
+    let fixture = Fixture::mysql().await?;
+    let replica = create_large_table(&fixture).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
-        let branch = world.begin(isolation).await?;
+        let branch = fixture.begin(isolation).await?;
         // The join produces billions of rows.
-        let pairs = Source { replica: at.clone(), beside: vec![], join: SourceJoin::Inner(vec![]) };
-        let mut counted = SiteQuery { group: Some(vec![]), ..values(&at, vec![count()]) };
-        counted.filter.push(compare(Comparison::NotEqual, column_ref(&at, 1), text_literal("")));
-        counted.sources.extend([pairs.clone(), pairs]);
+        let cross_join = Source { replica: replica.clone(), extra_fragments: vec![], join: SourceJoin::Inner(vec![]) };
+        let mut counted = SiteQuery { group: Some(vec![]), ..select_exprs(&replica, vec![count()]) };
+        counted.filter.push(compare(Comparison::NotEqual, column_ref(&replica, 1), text_literal("")));
+        counted.sources.extend([cross_join.clone(), cross_join]);
         let mut abandoned = branch.query(counted)?;
-        let early = tokio::time::timeout(Duration::from_millis(500), abandoned.next()).await;
-        assert!(early.is_err(), "the query should still be running");
+        let first_batch = tokio::time::timeout(Duration::from_millis(500), abandoned.next()).await;
+        assert!(first_batch.is_err(), "the query should still be running");
         drop(abandoned);
-        let next = tokio::time::timeout(Duration::from_secs(30), branch.get(&at, &key(7))).await??;
+        let next = tokio::time::timeout(Duration::from_secs(30), branch.get(&replica, &key(7))).await??;
         assert!(next.is_some());
-        branch.apply(&at, vec![insert(-1, &format!("{isolation:?}"), 0)]).await?;
+        branch.apply(&replica, vec![insert(-1, &format!("{isolation:?}"), 0)]).await?;
         branch.rollback();
     }
     Ok(())
@@ -277,13 +294,14 @@ async fn rejects_invalid_booleans() -> TestResult {
             "CREATE TABLE flags (id int PRIMARY KEY, x tinyint(1)); INSERT INTO flags VALUES (1, 0), (2, 1), (3, NULL)",
         )
         .await?;
-    let at = adopted(site.id(), "flags", SqlType::Bool);
-    let query = SiteQuery { filter: vec![column_ref(&at, 1)], ..values(&at, vec![column_ref(&at, 0)]) };
+    let replica = adopted_replica(site.id(), "flags", SqlType::Bool);
+    let query =
+        SiteQuery { filter: vec![column_ref(&replica, 1)], ..select_exprs(&replica, vec![column_ref(&replica, 0)]) };
     let run = async || query_rows(&*begin(&site, Isolation::ReadCommitted).await?, query.clone()).await;
     assert_eq!(run().await?, [[Value::Int4(2)]]);
     for number in [2, -1] {
         server.run("app", &format!("REPLACE INTO flags VALUES (4, {number})")).await?;
-        assert_eq!(failure(run().await), Some(ErrorKind::NumericOutOfRange));
+        assert_eq!(error_kind_of(run().await), Some(ErrorKind::NumericOutOfRange));
     }
     Ok(())
 }

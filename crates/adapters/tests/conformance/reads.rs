@@ -1,7 +1,8 @@
 //! Checks of reading: by key, by index range, with every type, and with large results.
 
 use crate::fixture::{
-    Fixture, TestResult, account, begin, column, count, failure, full_scan, index, insert, key, lock, rows, table, text,
+    Fixture, TestResult, account, begin, column, count, error_kind_of, full_scan, index, insert, key, lock, rows,
+    table, text,
 };
 use atoll_model::{IndexId, Result, Row, SqlType, Value};
 use atoll_ports::session::BatchStream;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 /// Returns an ordinary and an extreme value of every storable type.
 fn samples(special_floats: bool) -> Vec<(SqlType, [Value; 2])> {
     let list = |items: Vec<Value>| Value::Array(items);
-    let of = |ty: SqlType| SqlType::Array(Box::new(ty));
+    let array_of = |ty: SqlType| SqlType::Array(Box::new(ty));
     vec![
         (SqlType::Bool, [Value::Bool(true), Value::Bool(false)]),
         (SqlType::Int2, [Value::Int2(7), Value::Int2(i16::MIN)]),
@@ -40,32 +41,35 @@ fn samples(special_floats: bool) -> Vec<(SqlType, [Value; 2])> {
         (SqlType::Uuid, [text("a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"), text("00000000-0000-0000-0000-000000000000")]),
         (SqlType::Json, [text("{\"b\":1,  \"a\":[]}"), text("null")]),
         (SqlType::Jsonb, [text("{\"a\": [1, 2.50], \"bb\": null}"), text("\"x\"")]),
-        (of(SqlType::Int4), [list(vec![Value::Int4(1), Value::Null, Value::Int4(-3)]), list(vec![])]),
-        (of(SqlType::Text), [list(vec![text("a,b"), text("{\"}"), text("NULL"), Value::Null]), list(vec![text("")])]),
-        (of(SqlType::Numeric(Some((6, 1)))), [list(vec![Value::Numeric(15, 1)]), list(vec![Value::Null])]),
+        (array_of(SqlType::Int4), [list(vec![Value::Int4(1), Value::Null, Value::Int4(-3)]), list(vec![])]),
+        (
+            array_of(SqlType::Text),
+            [list(vec![text("a,b"), text("{\"}"), text("NULL"), Value::Null]), list(vec![text("")])],
+        ),
+        (array_of(SqlType::Numeric(Some((6, 1)))), [list(vec![Value::Numeric(15, 1)]), list(vec![Value::Null])]),
     ]
 }
 
-pub async fn every_type(world: &Fixture) -> TestResult {
-    let samples = samples(world.capabilities.special_floats);
+pub async fn every_type(fixture: &Fixture) -> TestResult {
+    let samples = samples(fixture.capabilities.special_floats);
     let mut columns = vec![column(1, "id", SqlType::Int4, true)];
     for (n, (ty, _)) in samples.iter().enumerate() {
         columns.push(column(n as u16 + 2, &format!("a \"{n}\""), ty.clone(), false));
     }
-    let at = world.create(&Arc::new(table("every type", columns, 1, vec![]))).await?;
+    let replica = fixture.create(&Arc::new(table("every type", columns, 1, vec![]))).await?;
     let mut all: Vec<Row> = (0..2)
         .map(|n| std::iter::once(Value::Int4(n)).chain(samples.iter().map(|(_, v)| v[n as usize].clone())).collect())
         .collect();
     all.push(std::iter::once(Value::Int4(2)).chain(samples.iter().map(|_| Value::Null)).collect());
 
     // Insert both a single row and several rows in one call.
-    world.write(&at, vec![RowChange::Insert(all[0].clone())]).await?;
-    world.write(&at, all[1..].iter().cloned().map(RowChange::Insert).collect()).await?;
-    assert_eq!(world.rows(&at).await?, all);
-    let branch = world.begin(Isolation::ReadCommitted).await?;
+    fixture.write(&replica, vec![RowChange::Insert(all[0].clone())]).await?;
+    fixture.write(&replica, all[1..].iter().cloned().map(RowChange::Insert).collect()).await?;
+    assert_eq!(fixture.rows(&replica).await?, all);
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
     for (n, row) in all.iter().enumerate() {
-        assert_eq!(branch.get(&at, &key(n as i32)).await?.as_ref(), Some(row));
-        let locked = lock(&*branch, &at, n as i32).await?;
+        assert_eq!(branch.get(&replica, &key(n as i32)).await?.as_ref(), Some(row));
+        let locked = lock(&*branch, &replica, n as i32).await?;
         assert_eq!(locked.row.as_ref(), Some(row));
     }
     // Swap the values, with a single-row and a multi-row update.
@@ -73,29 +77,29 @@ pub async fn every_type(world: &Fixture) -> TestResult {
         .map(|n| std::iter::once(Value::Int4(n as i32)).chain(all[2 - n][1..].iter().cloned()).collect())
         .collect();
     let change = |n: usize| RowChange::Update { old: all[n].clone(), new: swapped[n].clone() };
-    branch.apply(&at, vec![change(0)]).await?;
-    branch.apply(&at, vec![change(1), change(2)]).await?;
+    branch.apply(&replica, vec![change(0)]).await?;
+    branch.apply(&replica, vec![change(1), change(2)]).await?;
     branch.commit().await?;
-    assert_eq!(world.rows(&at).await?, swapped);
+    assert_eq!(fixture.rows(&replica).await?, swapped);
 
     // A batch has the requested columns, with their types.
-    let request = ScanRequest { columns: vec![9, 0], limit: Some(1), ..full_scan(&at) };
-    let branch = world.begin(Isolation::ReadCommitted).await?;
-    let batches: Vec<_> = branch.scan(&at, request)?.try_collect().await?;
+    let request = ScanRequest { columns: vec![9, 0], limit: Some(1), ..full_scan(&replica) };
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
+    let batches: Vec<_> = branch.scan(&replica, request)?.try_collect().await?;
     assert_eq!(batches[0].schema().field(0), &SqlType::Text.field("a \"8\"", true));
     assert_eq!(batches[0].schema().field(1), &SqlType::Int4.field("id", false));
     Ok(())
 }
 
 /// Checks that a time column stores its declared precision and compares correctly with more precise values.
-pub async fn digits_of_seconds(world: &Fixture) -> TestResult {
+pub async fn digits_of_seconds(fixture: &Fixture) -> TestResult {
     let columns = vec![
         column(1, "moment", SqlType::Timestamp(Some(0)), true),
         column(2, "zoned", SqlType::TimestampTz(Some(3)), false),
         column(3, "clock", SqlType::Time(Some(1)), false),
     ];
     let indexes = vec![index(1, "seconds_zoned", &[2], false), index(2, "seconds_clock", &[3], false)];
-    let at = world.create(&Arc::new(table("seconds", columns, 1, indexes))).await?;
+    let replica = fixture.create(&Arc::new(table("seconds", columns, 1, indexes))).await?;
     let units = [1_000_000, 1_000, 100_000];
     let value = |column: usize, micros: i64| match column {
         0 => Value::Timestamp(micros),
@@ -103,13 +107,13 @@ pub async fn digits_of_seconds(world: &Fixture) -> TestResult {
         _ => Value::Time(micros),
     };
     let all: Vec<Row> = (0..6).map(|n| (0..3).map(|column| value(column, n * units[column])).collect()).collect();
-    world.write(&at, all.iter().cloned().map(RowChange::Insert).collect()).await?;
-    assert_eq!(world.rows(&at).await?, all);
+    fixture.write(&replica, all.iter().cloned().map(RowChange::Insert).collect()).await?;
+    assert_eq!(fixture.rows(&replica).await?, all);
 
-    let branch = world.begin(Isolation::RepeatableRead).await?;
-    assert_eq!(branch.get(&at, &[value(0, 2_000_000)]).await?.as_ref(), Some(&all[2]));
-    assert_eq!(branch.get(&at, &[value(0, 2_000_001)]).await?, None);
-    assert_eq!(branch.get(&at, &[value(0, 1_999_999)]).await?, None);
+    let branch = fixture.begin(Isolation::RepeatableRead).await?;
+    assert_eq!(branch.get(&replica, &[value(0, 2_000_000)]).await?.as_ref(), Some(&all[2]));
+    assert_eq!(branch.get(&replica, &[value(0, 2_000_001)]).await?, None);
+    assert_eq!(branch.get(&replica, &[value(0, 1_999_999)]).await?, None);
     for (index, column) in [(None, 0), (Some(IndexId(1)), 1), (Some(IndexId(2)), 2)] {
         let unit = units[column];
         let points =
@@ -118,19 +122,21 @@ pub async fn digits_of_seconds(world: &Fixture) -> TestResult {
         let bounds: Vec<_> = std::iter::once(Bound::Unbounded).chain(both).collect();
         for (lower, upper) in bounds.iter().flat_map(|l| bounds.iter().map(move |u| (l, u))) {
             let range = KeyRange { lower: lower.clone(), upper: upper.clone() };
-            let want: Vec<Row> = all.iter().filter(|row| within(&row[column..=column], &range)).cloned().collect();
-            let got = rows(&*branch, &at, ScanRequest { index, range: range.clone(), ..full_scan(&at) }).await?;
-            assert_eq!(got, want, "{range:?} of {index:?}");
+            let expected: Vec<Row> =
+                all.iter().filter(|row| is_in_range(&row[column..=column], &range)).cloned().collect();
+            let actual =
+                rows(&*branch, &replica, ScanRequest { index, range: range.clone(), ..full_scan(&replica) }).await?;
+            assert_eq!(actual, expected, "{range:?} of {index:?}");
         }
     }
     Ok(())
 }
 
-pub async fn by_key(world: &Fixture) -> TestResult {
-    let at = world.accounts(3).await?;
-    let branch = world.begin(Isolation::ReadCommitted).await?;
-    assert_eq!(branch.get(&at, &key(2)).await?, Some(account(2, "2@x", 100)));
-    assert_eq!(branch.get(&at, &key(9)).await?, None);
+pub async fn by_key(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(3).await?;
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
+    assert_eq!(branch.get(&replica, &key(2)).await?, Some(account(2, "2@x", 100)));
+    assert_eq!(branch.get(&replica, &key(9)).await?, None);
     Ok(())
 }
 
@@ -138,43 +144,45 @@ pub async fn by_key(world: &Fixture) -> TestResult {
 const ALL_COLUMNS: [usize; 3] = [0, 1, 2];
 
 /// Checks many concurrent point reads outside a transaction.
-pub async fn committed_rows(world: &Fixture) -> TestResult {
-    let (at, site) = (&world.accounts(40).await?, world.first_site());
-    let branch = world.begin(Isolation::ReadCommitted).await?;
+pub async fn committed_rows(fixture: &Fixture) -> TestResult {
+    let (replica, site) = (&fixture.accounts(40).await?, fixture.first_site());
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
     branch
-        .apply(at, vec![RowChange::Insert(account(50, "50@x", 1)), RowChange::Delete(account(7, "7@x", 100))])
+        .apply(replica, vec![RowChange::Insert(account(50, "50@x", 1)), RowChange::Delete(account(7, "7@x", 100))])
         .await?;
     let expected = |n: i32| (n <= 40).then(|| account(n, &format!("{n}@x"), 100));
     let keys: Vec<Vec<Value>> = (1..=60).chain(1..=20).map(key).collect();
-    let read = try_join_all(keys.iter().map(|key| site.read(at, key, &ALL_COLUMNS))).await?;
+    let read = try_join_all(keys.iter().map(|key| site.read(replica, key, &ALL_COLUMNS))).await?;
     assert_eq!(read, (1..=60).chain(1..=20).map(expected).collect::<Vec<_>>());
     branch.commit().await?;
     // A read that starts after a commit sees it.
-    let read = try_join_all([50, 7, 8, 50].map(|n| async move { site.read(at, &key(n), &ALL_COLUMNS).await })).await?;
+    let read =
+        try_join_all([50, 7, 8, 50].map(|n| async move { site.read(replica, &key(n), &ALL_COLUMNS).await })).await?;
     assert_eq!(read, [Some(account(50, "50@x", 1)), None, expected(8), Some(account(50, "50@x", 1))]);
     // Only the requested columns are guaranteed. Readers of different column sets do not interfere, even if there are
     // more sets than the site caches.
     let sets: Vec<Vec<usize>> =
         (0..40).map(|n| [vec![2], vec![1], vec![1, 0, 1], vec![], vec![2; n + 1]][n % 5].clone()).collect();
-    let read = try_join_all(sets.iter().map(|wanted| async move { site.read(at, &key(3), wanted).await })).await?;
-    for (row, wanted) in read.into_iter().zip(&sets) {
-        let (row, whole) = (row.expect("the row exists"), account(3, "3@x", 100));
-        assert_eq!(row.len(), whole.len());
-        assert!(wanted.iter().all(|position| row[*position] == whole[*position]), "{wanted:?}: {row:?}");
+    let read =
+        try_join_all(sets.iter().map(|positions| async move { site.read(replica, &key(3), positions).await })).await?;
+    for (row, positions) in read.into_iter().zip(&sets) {
+        let (row, full_row) = (row.expect("the row exists"), account(3, "3@x", 100));
+        assert_eq!(row.len(), full_row.len());
+        assert!(positions.iter().all(|position| row[*position] == full_row[*position]), "{positions:?}: {row:?}");
     }
     // Cancelling some reads does not affect the others.
-    for gone in 0..12 {
-        let mut issued: Vec<_> =
-            (21..=26).map(|n| async move { site.read(at, &key(n), &ALL_COLUMNS).await }.boxed().fuse()).collect();
-        for one in &mut issued {
-            futures::future::poll_immediate(one).await;
+    for round in 0..12 {
+        let mut reads: Vec<_> =
+            (21..=26).map(|n| async move { site.read(replica, &key(n), &ALL_COLUMNS).await }.boxed().fuse()).collect();
+        for request in &mut reads {
+            futures::future::poll_immediate(request).await;
         }
-        let left = issued.split_off(gone % 6);
-        drop(issued);
-        for mut one in left {
+        let remaining = reads.split_off(round % 6);
+        drop(reads);
+        for mut request in remaining {
             // Skip the reads that completed at their first poll.
-            if !one.is_terminated() {
-                assert!((&mut one).await?.is_some());
+            if !request.is_terminated() {
+                assert!((&mut request).await?.is_some());
             }
         }
     }
@@ -182,21 +190,21 @@ pub async fn committed_rows(world: &Fixture) -> TestResult {
 }
 
 /// Checks point reads with text keys that a site's collation might treat as equal.
-pub async fn committed_texts(world: &Fixture) -> TestResult {
+pub async fn committed_texts(fixture: &Fixture) -> TestResult {
     let columns = vec![column(1, "word", SqlType::Text, true), column(2, "n", SqlType::Int4, false)];
-    let at = world.create(&Arc::new(table("words", columns, 1, vec![]))).await?;
+    let replica = fixture.create(&Arc::new(table("words", columns, 1, vec![]))).await?;
     let words = ["a", "A", "a ", "ä", "", "it's", "\\", "{a,b}", "NULL"];
     let row = |n: usize| vec![text(words[n]), Value::Int4(n as i32)];
-    world.write(&at, (0..words.len()).map(|n| RowChange::Insert(row(n))).collect()).await?;
+    fixture.write(&replica, (0..words.len()).map(|n| RowChange::Insert(row(n))).collect()).await?;
     let keys: Vec<Vec<Value>> = words.iter().chain(&["B", " a"]).map(|word| vec![text(word)]).collect();
-    let read = try_join_all(keys.iter().map(|key| world.first_site().read(&at, key, &[0, 1]))).await?;
+    let read = try_join_all(keys.iter().map(|key| fixture.first_site().read(&replica, key, &[0, 1]))).await?;
     let expected: Vec<Option<Row>> = (0..words.len()).map(|n| Some(row(n))).chain([None, None]).collect();
     assert_eq!(read, expected);
     Ok(())
 }
 
 /// Compares two values, with NULL last.
-fn order(a: &Value, b: &Value) -> Ordering {
+fn compare_nulls_last(a: &Value, b: &Value) -> Ordering {
     match (a.is_null(), b.is_null()) {
         (false, false) => a.compare(b).expect("values of one column can be compared"),
         (a, b) => a.cmp(&b),
@@ -205,16 +213,16 @@ fn order(a: &Value, b: &Value) -> Ordering {
 
 /// Compares an index entry with a bound, which may be a prefix of the entry.
 fn compare_with_bound(entry: &[Value], bound: &[Value]) -> Ordering {
-    entry.iter().zip(bound).map(|(a, b)| order(a, b)).find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
+    entry.iter().zip(bound).map(|(a, b)| compare_nulls_last(a, b)).find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
 }
 
-fn within(entry: &[Value], range: &KeyRange) -> bool {
-    let above = match &range.lower {
+fn is_in_range(entry: &[Value], range: &KeyRange) -> bool {
+    let satisfies_lower = match &range.lower {
         Bound::Unbounded => true,
         Bound::Included(b) => compare_with_bound(entry, b).is_ge(),
         Bound::Excluded(b) => compare_with_bound(entry, b).is_gt(),
     };
-    above
+    satisfies_lower
         && match &range.upper {
             Bound::Unbounded => true,
             Bound::Included(b) => compare_with_bound(entry, b).is_le(),
@@ -223,7 +231,7 @@ fn within(entry: &[Value], range: &KeyRange) -> bool {
 }
 
 /// Checks every range of a small table's key and index against a reference implementation.
-pub async fn ranges(world: &Fixture) -> TestResult {
+pub async fn ranges(fixture: &Fixture) -> TestResult {
     // Strings whose dictionary order differs from their byte order, and one that padding would make equal to another.
     let letters = ["", "B", "_", "a", "a ", "ä"];
     let columns = vec![
@@ -232,7 +240,8 @@ pub async fn ranges(world: &Fixture) -> TestResult {
         column(3, "x", SqlType::Text, false),
         column(4, "y", SqlType::Int8, false),
     ];
-    let at = world.create(&Arc::new(table("ranges", columns, 2, vec![index(1, "ranges_x_y", &[3, 4], false)]))).await?;
+    let replica =
+        fixture.create(&Arc::new(table("ranges", columns, 2, vec![index(1, "ranges_x_y", &[3, 4], false)]))).await?;
     let mut all = vec![];
     for n in 0..4i32 {
         for (i, letter) in letters.iter().enumerate() {
@@ -241,9 +250,9 @@ pub async fn ranges(world: &Fixture) -> TestResult {
             all.push(vec![Value::Int4(n), text(letter), x, y]);
         }
     }
-    world.write(&at, all.iter().cloned().map(RowChange::Insert).collect()).await?;
+    fixture.write(&replica, all.iter().cloned().map(RowChange::Insert).collect()).await?;
 
-    let branch = world.begin(Isolation::RepeatableRead).await?;
+    let branch = fixture.begin(Isolation::RepeatableRead).await?;
     let bounds = |first: &[Value], second: &[Value]| {
         let mut values: Vec<Vec<Value>> = first.iter().map(|v| vec![v.clone()]).collect();
         values.extend(first.iter().flat_map(|a| second.iter().map(|b| vec![a.clone(), b.clone()])));
@@ -252,162 +261,168 @@ pub async fn ranges(world: &Fixture) -> TestResult {
     };
     let by_key = bounds(&[Value::Int4(1), Value::Int4(2)], &[text("B"), text("_")]);
     let by_index = bounds(&[text("_"), text("a"), Value::Null], &[Value::Int8(2), Value::Null]);
-    let mut issued = 0;
+    let mut range_count = 0;
     for (index, positions, bounds) in [(None, [0, 1], by_key), (Some(IndexId(1)), [2, 3], by_index)] {
         let entry = |row: &Row| positions.map(|p| row[p].clone());
         for lower in &bounds {
             for upper in &bounds {
                 let range = KeyRange { lower: lower.clone(), upper: upper.clone() };
-                let mut want: Vec<Row> = all.iter().filter(|row| within(&entry(row), &range)).cloned().collect();
-                want.sort_by(|a, b| {
+                let mut expected: Vec<Row> =
+                    all.iter().filter(|row| is_in_range(&entry(row), &range)).cloned().collect();
+                expected.sort_by(|a, b| {
                     compare_with_bound(&entry(a), &entry(b)).then_with(|| compare_with_bound(&a[..2], &b[..2]))
                 });
-                let reverse = issued % 2 == 1;
-                let request = ScanRequest { index, range: range.clone(), reverse, ..full_scan(&at) };
-                let mut got = rows(&*branch, &at, request).await?;
+                let reverse = range_count % 2 == 1;
+                let request = ScanRequest { index, range: range.clone(), reverse, ..full_scan(&replica) };
+                let mut actual = rows(&*branch, &replica, request).await?;
                 if reverse {
-                    want.reverse();
+                    expected.reverse();
                 }
                 // Equal index entries may be returned in any order.
                 let entries = |rows: &[Row]| rows.iter().map(entry).collect::<Vec<_>>();
-                assert_eq!(entries(&got), entries(&want), "{range:?} of {index:?}, reverse: {reverse}");
+                assert_eq!(entries(&actual), entries(&expected), "{range:?} of {index:?}, reverse: {reverse}");
                 let by_key = |a: &Row, b: &Row| compare_with_bound(&a[..2], &b[..2]);
-                got.sort_by(by_key);
-                want.sort_by(by_key);
-                assert_eq!(got, want);
-                issued += 1;
+                actual.sort_by(by_key);
+                expected.sort_by(by_key);
+                assert_eq!(actual, expected);
+                range_count += 1;
             }
         }
     }
-    assert!(issued > 200, "{issued} ranges");
+    assert!(range_count > 200, "{range_count} ranges");
 
-    let limited = ScanRequest { limit: Some(3), reverse: true, batch_size: 2, ..full_scan(&at) };
-    let batches: Vec<_> = branch.scan(&at, limited)?.try_collect().await?;
+    let limited = ScanRequest { limit: Some(3), reverse: true, batch_size: 2, ..full_scan(&replica) };
+    let batches: Vec<_> = branch.scan(&replica, limited)?.try_collect().await?;
     assert_eq!(batches.iter().map(|b| b.num_rows()).sum::<usize>(), 3);
     assert!(batches.iter().all(|b| b.num_rows() <= 2));
     Ok(())
 }
 
-pub async fn no_columns(world: &Fixture) -> TestResult {
-    let at = world.accounts(7).await?;
-    let branch = world.begin(Isolation::ReadCommitted).await?;
-    let none = || ScanRequest { columns: vec![], batch_size: 2, ..full_scan(&at) };
-    let some = KeyRange { lower: Bound::Excluded(key(1)), upper: Bound::Included(key(4)) };
-    assert_eq!(count(&*branch, &at, none()).await?, 7);
-    assert_eq!(count(&*branch, &at, ScanRequest { range: some, ..none() }).await?, 3);
-    assert_eq!(count(&*branch, &at, ScanRequest { limit: Some(5), ..none() }).await?, 5);
+pub async fn no_columns(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(7).await?;
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
+    let no_columns_request = || ScanRequest { columns: vec![], batch_size: 2, ..full_scan(&replica) };
+    let key_range = KeyRange { lower: Bound::Excluded(key(1)), upper: Bound::Included(key(4)) };
+    assert_eq!(count(&*branch, &replica, no_columns_request()).await?, 7);
+    assert_eq!(count(&*branch, &replica, ScanRequest { range: key_range, ..no_columns_request() }).await?, 3);
+    assert_eq!(count(&*branch, &replica, ScanRequest { limit: Some(5), ..no_columns_request() }).await?, 5);
     Ok(())
 }
 
 /// Enough rows to fill several pages of any size.
 pub const LARGE_ROW_COUNT: i32 = 20_000;
 
-pub async fn create_large_table(world: &Fixture) -> Result<Replica, atoll_model::Error> {
-    let at = world.create(&crate::fixture::accounts()).await?;
+pub async fn create_large_table(fixture: &Fixture) -> Result<Replica, atoll_model::Error> {
+    let replica = fixture.create(&crate::fixture::accounts()).await?;
     let filler = "x".repeat(200);
     let all = (0..LARGE_ROW_COUNT).map(|i| insert(i, &format!("{i}{filler}"), i64::from(i))).collect();
-    world.write(&at, all).await?;
-    Ok(at)
+    fixture.write(&replica, all).await?;
+    Ok(replica)
 }
 
-pub async fn large_scans(world: &Fixture) -> TestResult {
-    let at = create_large_table(world).await?;
-    let branch = world.begin(Isolation::ReadCommitted).await?;
-    let got = rows(&*branch, &at, ScanRequest { columns: vec![0], ..full_scan(&at) }).await?;
+pub async fn large_scans(fixture: &Fixture) -> TestResult {
+    let replica = create_large_table(fixture).await?;
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
+    let actual = rows(&*branch, &replica, ScanRequest { columns: vec![0], ..full_scan(&replica) }).await?;
     assert!(
-        got.iter().map(|row| row[0].as_i64()).eq((0..i64::from(LARGE_ROW_COUNT)).map(Some)),
+        actual.iter().map(|row| row[0].as_i64()).eq((0..i64::from(LARGE_ROW_COUNT)).map(Some)),
         "rows must be in key order"
     );
-    let backwards = ScanRequest { columns: vec![2], reverse: true, limit: Some(15_000), ..full_scan(&at) };
-    let got = rows(&*branch, &at, backwards).await?;
-    assert_eq!((got.len(), got[14_999][0].as_i64()), (15_000, Some(i64::from(LARGE_ROW_COUNT) - 15_000)));
+    let backwards = ScanRequest { columns: vec![2], reverse: true, limit: Some(15_000), ..full_scan(&replica) };
+    let actual = rows(&*branch, &replica, backwards).await?;
+    assert_eq!((actual.len(), actual[14_999][0].as_i64()), (15_000, Some(i64::from(LARGE_ROW_COUNT) - 15_000)));
     Ok(())
 }
 
 /// Checks that a scan does not wait for the consumer of another scan in the same branch.
-pub async fn concurrent_scans(world: &Fixture) -> TestResult {
-    let at = create_large_table(world).await?;
+pub async fn concurrent_scans(fixture: &Fixture) -> TestResult {
+    let replica = create_large_table(fixture).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
-        let branch = world.begin(isolation).await?;
-        let mut first = branch.scan(&at, full_scan(&at))?;
-        let mut second = branch.scan(&at, ScanRequest { reverse: true, ..full_scan(&at) })?;
-        let mut got = first.next().await.ok_or("rows")??.num_rows();
+        let branch = fixture.begin(isolation).await?;
+        let mut first = branch.scan(&replica, full_scan(&replica))?;
+        let mut second = branch.scan(&replica, ScanRequest { reverse: true, ..full_scan(&replica) })?;
+        let mut actual = first.next().await.ok_or("rows")??.num_rows();
         // The first scan still has a fetch in progress.
-        assert_eq!(branch.get(&at, &key(5)).await?.map(|row| row[2].clone()), Some(Value::Int8(5)));
+        assert_eq!(branch.get(&replica, &key(5)).await?.map(|row| row[2].clone()), Some(Value::Int8(5)));
         let mut other = 0;
         while let Some(batch) = second.next().await {
             other += batch?.num_rows();
         }
         while let Some(batch) = first.next().await {
-            got += batch?.num_rows();
+            actual += batch?.num_rows();
         }
-        assert_eq!((got, other), (LARGE_ROW_COUNT as usize, LARGE_ROW_COUNT as usize));
+        assert_eq!((actual, other), (LARGE_ROW_COUNT as usize, LARGE_ROW_COUNT as usize));
     }
     Ok(())
 }
 
 /// Checks that abandoning a scan leaves the branch usable.
-pub async fn abandoned_scans(world: &Fixture) -> TestResult {
-    let at = create_large_table(world).await?;
+pub async fn abandoned_scans(fixture: &Fixture) -> TestResult {
+    let replica = create_large_table(fixture).await?;
     for isolation in [Isolation::ReadCommitted, Isolation::Serializable] {
-        let branch = world.begin(isolation).await?;
+        let branch = fixture.begin(isolation).await?;
         for _ in 0..20 {
-            let mut scan = branch.scan(&at, full_scan(&at))?;
+            let mut scan = branch.scan(&replica, full_scan(&replica))?;
             scan.next().await.ok_or("rows")??;
         }
-        let mark = branch.savepoint();
-        let mut open = branch.scan(&at, full_scan(&at))?;
+        let savepoint = branch.savepoint();
+        let mut open = branch.scan(&replica, full_scan(&replica))?;
         open.next().await.ok_or("rows")??;
-        assert!(failure(branch.apply(&at, vec![insert(1, "taken", 0)]).await).is_some());
-        branch.rollback_to(mark);
+        assert!(error_kind_of(branch.apply(&replica, vec![insert(1, "taken", 0)]).await).is_some());
+        branch.rollback_to(savepoint);
         drop(open);
-        branch.apply(&at, vec![insert(-1, &format!("{isolation:?}"), 0)]).await?;
+        branch.apply(&replica, vec![insert(-1, &format!("{isolation:?}"), 0)]).await?;
         branch.rollback();
     }
     // An open scan remains valid after the next statement starts.
-    let branch = begin(world.first_site(), Isolation::ReadCommitted).await?;
-    let mut cursor = branch.scan(&at, full_scan(&at))?;
-    let mut got = cursor.next().await.ok_or("rows")??.num_rows();
+    let branch = begin(fixture.first_site(), Isolation::ReadCommitted).await?;
+    let mut cursor = branch.scan(&replica, full_scan(&replica))?;
+    let mut actual = cursor.next().await.ok_or("rows")??.num_rows();
     branch.begin_statement();
-    assert!(branch.get(&at, &key(1)).await?.is_some());
-    lock(&*branch, &at, 2).await?;
+    assert!(branch.get(&replica, &key(1)).await?.is_some());
+    lock(&*branch, &replica, 2).await?;
     while let Some(batch) = cursor.next().await {
-        got += batch?.num_rows();
+        actual += batch?.num_rows();
     }
-    assert_eq!(got, LARGE_ROW_COUNT as usize);
+    assert_eq!(actual, LARGE_ROW_COUNT as usize);
     Ok(())
 }
 
 /// Checks that a scan does not see writes made after it started.
-pub async fn scans_and_later_writes(world: &Fixture) -> TestResult {
-    let at = create_large_table(world).await?;
-    let first = ScanRequest { columns: vec![0], ..full_scan(&at) };
-    let read = |branch: &dyn Branch| branch.scan(&at, first.clone());
-    check_later_writes_are_invisible(world, &at, &[Isolation::ReadCommitted, Isolation::RepeatableRead], read).await
+pub async fn scans_and_later_writes(fixture: &Fixture) -> TestResult {
+    let replica = create_large_table(fixture).await?;
+    let first = ScanRequest { columns: vec![0], ..full_scan(&replica) };
+    let read = |branch: &dyn Branch| branch.scan(&replica, first.clone());
+    check_later_writes_are_invisible(fixture, &replica, &[Isolation::ReadCommitted, Isolation::RepeatableRead], read)
+        .await
 }
 
 /// Reads all rows, writes after the first batch, and checks that the write is not visible.
 pub async fn check_later_writes_are_invisible(
-    world: &Fixture,
-    at: &Replica,
+    fixture: &Fixture,
+    replica: &Replica,
     levels: &[Isolation],
     read: impl Fn(&dyn Branch) -> Result<BatchStream>,
 ) -> TestResult {
     for isolation in levels.iter().copied() {
-        for written in [false, true] {
-            let branch = world.begin(isolation).await?;
+        for has_own_write in [false, true] {
+            let branch = fixture.begin(isolation).await?;
             let id = 2 * LARGE_ROW_COUNT;
-            if written {
-                branch.apply(at, vec![insert(id, "before", 0)]).await?;
+            if has_own_write {
+                branch.apply(replica, vec![insert(id, "before", 0)]).await?;
                 branch.begin_statement();
             }
             let mut batches = read(&*branch)?;
-            let mut got = batches.next().await.ok_or("rows")??.num_rows();
-            branch.apply(at, vec![insert(id + 1, "after", 0)]).await?;
+            let mut actual = batches.next().await.ok_or("rows")??.num_rows();
+            branch.apply(replica, vec![insert(id + 1, "after", 0)]).await?;
             while let Some(batch) = batches.next().await {
-                got += batch?.num_rows();
+                actual += batch?.num_rows();
             }
-            assert_eq!(got, LARGE_ROW_COUNT as usize + usize::from(written), "{isolation:?}, written: {written}");
+            assert_eq!(
+                actual,
+                LARGE_ROW_COUNT as usize + usize::from(has_own_write),
+                "{isolation:?}, written: {has_own_write}"
+            );
         }
     }
     Ok(())

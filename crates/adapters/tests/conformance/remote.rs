@@ -4,8 +4,8 @@ use crate::faults::{
     CheckResult, create_accounts, create_accounts_with_domain, read_first_account, wait_until_available,
 };
 use crate::fixture::{
-    TestResult, account, begin, column, engine, failure, full_scan, insert, key, lock, no_ended_incarnations, replica,
-    rows, set, table, text,
+    TestResult, account, begin, column, engine, error_kind_of, full_scan, insert, key, lock, no_ended_incarnations,
+    replica, rows, set_balance, table, text,
 };
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_adapters::site::remote::{Caller, Incarnations, ProbeTiming, RemoteNode, SiteHost, SiteServer};
@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-const HERE: &str = "here:1";
-const THERE: &str = "there:1";
+const LOCAL_ADDRESS: &str = "here:1";
+const REMOTE_ADDRESS: &str = "there:1";
 
 /// A timeout far longer than any operation that does not block.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -42,32 +42,36 @@ pub struct RemoteEndpoint {
 /// Serves the handlers on an in-process network.
 pub async fn in_memory(handlers: RpcHandlers) -> CheckResult<RemoteEndpoint> {
     let network = Network::default();
-    network.listen(THERE, handlers);
-    Ok(RemoteEndpoint { transport: network.transport(NodeId(1), HERE), address: THERE.to_owned(), server: None })
+    network.listen(REMOTE_ADDRESS, handlers);
+    Ok(RemoteEndpoint {
+        transport: network.transport(NodeId(1), LOCAL_ADDRESS),
+        address: REMOTE_ADDRESS.to_owned(),
+        server: None,
+    })
 }
 
 /// Serves the handlers over gRPC on a free loopback port.
 pub async fn over_grpc(handlers: RpcHandlers) -> CheckResult<RemoteEndpoint> {
-    let listening = listen("127.0.0.1:0".parse()?, handlers, Options::new(NodeId(2), THERE)).await?;
-    let transport = GrpcTransport::new(Options::new(NodeId(1), HERE));
-    listening.set_cluster(ClusterId(7));
+    let grpc_server = listen("127.0.0.1:0".parse()?, handlers, Options::new(NodeId(2), REMOTE_ADDRESS)).await?;
+    let transport = GrpcTransport::new(Options::new(NodeId(1), LOCAL_ADDRESS));
+    grpc_server.set_cluster(ClusterId(7));
     transport.set_cluster(ClusterId(7));
     Ok(RemoteEndpoint {
         transport: Arc::new(transport),
-        address: listening.addr().to_string(),
-        server: Some(listening),
+        address: grpc_server.addr().to_string(),
+        server: Some(grpc_server),
     })
 }
 
 /// Returns the RPC handlers of a node with the given engine.
 pub fn site_handlers(engine: &Arc<EmbeddedEngine>) -> RpcHandlers {
-    RpcHandlers::default().with(Service::Sites, SiteServer::new(Arc::new(Engine(engine.clone()))))
+    RpcHandlers::default().with(Service::Sites, SiteServer::new(Arc::new(TestSiteHost(engine.clone()))))
 }
 
-struct Engine(Arc<EmbeddedEngine>);
+struct TestSiteHost(Arc<EmbeddedEngine>);
 
 #[dyn_async]
-impl SiteHost for Engine {
+impl SiteHost for TestSiteHost {
     async fn admit(&self, epoch: u64) -> Result<()> {
         self.0.admit(epoch).await
     }
@@ -83,21 +87,23 @@ impl SiteHost for Engine {
 }
 
 /// Two nodes connected by a network with fault injection.
-struct Nodes {
+struct NodePair {
     network: Network,
     transport: Arc<FaultyTransport>,
     engine: Arc<EmbeddedEngine>,
     _dir: TempDir,
 }
 
-impl Nodes {
-    fn new() -> CheckResult<Nodes> {
+impl NodePair {
+    fn new() -> CheckResult<NodePair> {
         let (engine, dir) = engine()?;
         let network = Network::default();
-        network.listen(THERE, site_handlers(&engine));
-        let transport =
-            Arc::new(FaultyTransport { inner: network.transport(NodeId(1), HERE), next_fault: Arc::default() });
-        Ok(Nodes { network, transport, engine, _dir: dir })
+        network.listen(REMOTE_ADDRESS, site_handlers(&engine));
+        let transport = Arc::new(FaultyTransport {
+            inner: network.transport(NodeId(1), LOCAL_ADDRESS),
+            next_fault: Arc::default(),
+        });
+        Ok(NodePair { network, transport, engine, _dir: dir })
     }
 
     /// Returns a site of the other node, accessed in the given epoch.
@@ -111,15 +117,15 @@ impl Nodes {
 
     fn site_with_incarnations(&self, incarnations: watch::Receiver<Incarnations>, caller: Caller) -> Arc<dyn Site> {
         let timing = ProbeTiming { probe_interval: Duration::from_millis(50), outcome_timeout: Duration::from_secs(2) };
-        let address = || Some(THERE.to_owned());
+        let address = || Some(REMOTE_ADDRESS.to_owned());
         RemoteNode::new(self.transport.clone(), address, || false, ParticipantId(1), caller, timing, incarnations)
             .site(SiteId(1))
     }
 
     /// Simulates a restart of the other node's process.
     fn restart(&self) {
-        self.network.kill(THERE);
-        self.network.listen(THERE, site_handlers(&self.engine));
+        self.network.kill(REMOTE_ADDRESS);
+        self.network.listen(REMOTE_ADDRESS, site_handlers(&self.engine));
     }
 }
 
@@ -149,13 +155,13 @@ impl Transport for FaultyTransport {
         address: &str,
         service: Service,
         request: Bytes,
-        within: Duration,
+        timeout: Duration,
     ) -> std::result::Result<Bytes, RpcError> {
         if *self.next_fault.lock() == Fault::Hang {
-            tokio::time::sleep(within).await;
+            tokio::time::sleep(timeout).await;
             return Err(RpcError::no_response(address, "the node is not responding"));
         }
-        self.inner.call(address, service, request, within).await
+        self.inner.call(address, service, request, timeout).await
     }
 
     async fn open_stream(
@@ -164,37 +170,37 @@ impl Transport for FaultyTransport {
         service: Service,
         opening: Bytes,
     ) -> std::result::Result<RpcStream, RpcError> {
-        let mut there = self.inner.open_stream(address, service, opening).await?;
-        let (here, mut carrier) = RpcStream::pair();
+        let mut remote_stream = self.inner.open_stream(address, service, opening).await?;
+        let (caller_stream, mut relay) = RpcStream::pair();
         let next = self.next_fault.clone();
         tokio::spawn(async move {
             loop {
                 tokio::select! {
-                    message = carrier.incoming.next() => {
+                    message = relay.incoming.next() => {
                         let Some(Ok(message)) = message else { return };
                         let fault = *next.lock();
                         match fault {
                             Fault::Deliver => {
-                                if there.outgoing.send(message).await.is_err() {
+                                if remote_stream.outgoing.send(message).await.is_err() {
                                     continue;
                                 }
                             }
                             Fault::Hang => std::future::pending().await,
                             Fault::DropRequest | Fault::DropResponse => {
-                                if fault == Fault::DropResponse && there.outgoing.send(message).await.is_ok() {
-                                    there.incoming.next().await;
+                                if fault == Fault::DropResponse && remote_stream.outgoing.send(message).await.is_ok() {
+                                    remote_stream.incoming.next().await;
                                 }
                                 *next.lock() = Fault::Deliver;
-                                let lost = RpcError::no_response(THERE, "the network was partitioned").error();
-                                drop(carrier.outgoing.fail(lost).await);
+                                let partition_error = RpcError::no_response(REMOTE_ADDRESS, "the network was partitioned").error();
+                                drop(relay.outgoing.fail(partition_error).await);
                                 return;
                             }
                         }
                     }
-                    message = there.incoming.next() => {
+                    message = remote_stream.incoming.next() => {
                         let sent = match message {
-                            Some(Ok(message)) => carrier.outgoing.send(message).await,
-                            Some(Err(error)) => return drop(carrier.outgoing.fail(error).await),
+                            Some(Ok(message)) => relay.outgoing.send(message).await,
+                            Some(Err(error)) => return drop(relay.outgoing.fail(error).await),
                             None => return,
                         };
                         if sent.is_err() {
@@ -204,7 +210,7 @@ impl Transport for FaultyTransport {
                 }
             }
         });
-        Ok(here)
+        Ok(caller_stream)
     }
 }
 
@@ -222,33 +228,35 @@ async fn wait_until(message: &str, condition: impl Fn() -> bool) -> TestResult {
 /// If a commit's response is lost, the client queries its outcome.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resolves_outcome_of_lost_commit() -> TestResult {
-    let nodes = Nodes::new()?;
+    let nodes = NodePair::new()?;
     let site = nodes.site(1);
-    let at = create_accounts(&site, 2).await?;
-    let writing = async |id: i32| {
+    let replica = create_accounts(&site, 2).await?;
+    let begin_insert = async |id: i32| {
         let branch = begin(&site, Isolation::ReadCommitted).await?;
-        branch.apply(&at, vec![insert(id, &format!("{id}"), 1)]).await?;
+        branch.apply(&replica, vec![insert(id, &format!("{id}"), 1)]).await?;
         Ok::<_, Error>(branch)
     };
-    let there = async |id: i32| {
+    let read_account = async |id: i32| {
         // The next request could still use the stream that has just failed.
-        wait_until_available(&site, &at).await?;
-        Ok::<_, Box<dyn std::error::Error>>(begin(&site, Isolation::ReadCommitted).await?.get(&at, &key(id)).await?)
+        wait_until_available(&site, &replica).await?;
+        Ok::<_, Box<dyn std::error::Error>>(
+            begin(&site, Isolation::ReadCommitted).await?.get(&replica, &key(id)).await?,
+        )
     };
 
-    let branch = writing(10).await?;
+    let branch = begin_insert(10).await?;
     *nodes.transport.next_fault.lock() = Fault::DropResponse;
     branch.commit().await?;
-    assert_eq!(there(10).await?, Some(account(10, "10", 1)));
+    assert_eq!(read_account(10).await?, Some(account(10, "10", 1)));
 
-    let branch = writing(11).await?;
+    let branch = begin_insert(11).await?;
     *nodes.transport.next_fault.lock() = Fault::DropRequest;
     let error = branch.commit().await.expect_err("the commit was not delivered");
     assert_eq!((error.kind(), error.outcome()), (ErrorKind::SiteUnavailable, Outcome::Determinate));
-    assert_eq!(there(11).await?, None);
+    assert_eq!(read_account(11).await?, None);
 
     // A restarted process no longer has the outcomes of earlier commits.
-    let branch = writing(12).await?;
+    let branch = begin_insert(12).await?;
     *nodes.transport.next_fault.lock() = Fault::DropResponse;
     let (committed, ()) = tokio::join!(branch.commit(), async {
         while *nodes.transport.next_fault.lock() != Fault::Deliver {
@@ -259,20 +267,20 @@ async fn resolves_outcome_of_lost_commit() -> TestResult {
     if let Err(error) = committed {
         assert_eq!(error.outcome(), Outcome::Indeterminate, "{error:?}");
     }
-    assert_eq!(there(12).await?, Some(account(12, "12", 1)));
+    assert_eq!(read_account(12).await?, Some(account(12, "12", 1)));
 
     // The transaction coordinator resolves a lost prepare itself.
     let name = PreparedName::new("atoll_lost:1")?;
     for (id, fault) in [(13, Fault::DropResponse), (14, Fault::DropRequest)] {
-        let branch = writing(id).await?;
+        let branch = begin_insert(id).await?;
         *nodes.transport.next_fault.lock() = fault;
-        assert_eq!(failure(branch.prepare(&name).await), Some(ErrorKind::SiteUnavailable));
-        wait_until_available(&site, &at).await?;
+        assert_eq!(error_kind_of(branch.prepare(&name).await), Some(ErrorKind::SiteUnavailable));
+        wait_until_available(&site, &replica).await?;
         let is_prepared = fault == Fault::DropResponse;
         assert_eq!(site.in_doubt().await?.contains(&name), is_prepared);
-        let finished = if is_prepared { FinishOutcome::Now } else { FinishOutcome::Missing };
+        let finished = if is_prepared { FinishOutcome::Resolved } else { FinishOutcome::Missing };
         assert_eq!(site.finish(&name, true).await?, finished);
-        assert_eq!(there(id).await?.is_some(), is_prepared);
+        assert_eq!(read_account(id).await?.is_some(), is_prepared);
     }
     Ok(())
 }
@@ -280,11 +288,11 @@ async fn resolves_outcome_of_lost_commit() -> TestResult {
 /// The first request after a restart does not use the closed stream, even if no probe has run since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reconnects_after_restart_between_requests() -> TestResult {
-    let nodes = Nodes::new()?;
-    let (way, address) = (nodes.network.transport(NodeId(1), HERE), || Some(THERE.to_owned()));
+    let nodes = NodePair::new()?;
+    let (transport, address) = (nodes.network.transport(NodeId(1), LOCAL_ADDRESS), || Some(REMOTE_ADDRESS.to_owned()));
     let timing = ProbeTiming { probe_interval: Duration::from_secs(3600), outcome_timeout: TEST_TIMEOUT };
     let site = RemoteNode::new(
-        way,
+        transport,
         address,
         || false,
         ParticipantId(1),
@@ -308,33 +316,36 @@ async fn reconnects_after_restart_between_requests() -> TestResult {
 /// usable again once the node is reachable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovers_after_partition_or_restart() -> TestResult {
-    let nodes = Nodes::new()?;
+    let nodes = NodePair::new()?;
     let site = nodes.site(1);
-    let at = create_accounts_with_domain(&site, 20_000, "x").await?;
+    let replica = create_accounts_with_domain(&site, 20_000, "x").await?;
     for is_restarted in [false, true] {
         let reader = begin(&site, Isolation::ReadCommitted).await?;
-        let mut scan = reader.scan(&at, full_scan(&at))?;
+        let mut scan = reader.scan(&replica, full_scan(&replica))?;
         scan.next().await.ok_or("rows")??;
         let writer = begin(&site, Isolation::ReadCommitted).await?;
-        set(&*writer, &at, 1, 5).await?;
+        set_balance(&*writer, &replica, 1, 5).await?;
         if is_restarted {
-            nodes.network.kill(THERE);
+            nodes.network.kill(REMOTE_ADDRESS);
         } else {
-            nodes.network.cut(HERE, THERE);
+            nodes.network.cut(LOCAL_ADDRESS, REMOTE_ADDRESS);
         }
-        let mut ended = None;
+        let mut scan_error = None;
         while let Some(batch) = scan.next().await {
-            ended = batch.err();
+            scan_error = batch.err();
         }
-        assert_eq!(ended.map(|e| e.kind()), Some(ErrorKind::SiteUnavailable), "a truncated scan must fail");
-        assert_eq!(failure(writer.get(&at, &key(1)).await), Some(ErrorKind::SiteUnavailable));
-        let lost = writer.commit().await.expect_err("the transaction was rolled back");
-        assert_eq!(lost.outcome(), Outcome::Determinate, "{lost:?}");
+        assert_eq!(scan_error.map(|e| e.kind()), Some(ErrorKind::SiteUnavailable), "a truncated scan must fail");
+        assert_eq!(error_kind_of(writer.get(&replica, &key(1)).await), Some(ErrorKind::SiteUnavailable));
+        let commit_error = writer.commit().await.expect_err("the transaction was rolled back");
+        assert_eq!(commit_error.outcome(), Outcome::Determinate, "{commit_error:?}");
         wait_until("the node was not marked as down", || site.is_down()).await?;
-        let began = Instant::now();
-        assert_eq!(failure(begin(&site, Isolation::ReadCommitted).await.map(drop)), Some(ErrorKind::SiteUnavailable));
-        assert_eq!(failure(site.read(&at, &key(1), &[0]).await), Some(ErrorKind::SiteUnavailable));
-        assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
+        let start = Instant::now();
+        assert_eq!(
+            error_kind_of(begin(&site, Isolation::ReadCommitted).await.map(drop)),
+            Some(ErrorKind::SiteUnavailable)
+        );
+        assert_eq!(error_kind_of(site.read(&replica, &key(1), &[0]).await), Some(ErrorKind::SiteUnavailable));
+        assert!(start.elapsed() < Duration::from_millis(100), "{:?}", start.elapsed());
 
         nodes.network.heal();
         if is_restarted {
@@ -342,8 +353,8 @@ async fn recovers_after_partition_or_restart() -> TestResult {
         }
         wait_until("the node was not marked as up", || !site.is_down()).await?;
         let next = site.begin(BranchOptions::default()).await?;
-        assert_eq!(lock(&*next, &at, 1).await?.row, Some(account(1, "1@x", 100)));
-        assert!(site.read(&at, &key(1), &[0]).await?.is_some());
+        assert_eq!(lock(&*next, &replica, 1).await?.row, Some(account(1, "1@x", 100)));
+        assert!(site.read(&replica, &key(1), &[0]).await?.is_some());
     }
     Ok(())
 }
@@ -351,50 +362,50 @@ async fn recovers_after_partition_or_restart() -> TestResult {
 /// A hung node is detected by probes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn detects_hung_node() -> TestResult {
-    let nodes = Nodes::new()?;
+    let nodes = NodePair::new()?;
     let site = nodes.site(1);
-    let at = create_accounts(&site, 2).await?;
+    let replica = create_accounts(&site, 2).await?;
     let branch = begin(&site, Isolation::ReadCommitted).await?;
-    set(&*branch, &at, 1, 5).await?;
+    set_balance(&*branch, &replica, 1, 5).await?;
     *nodes.transport.next_fault.lock() = Fault::Hang;
-    let began = Instant::now();
-    assert_eq!(failure(branch.get(&at, &key(1)).await), Some(ErrorKind::SiteUnavailable));
-    assert!(site.is_down() && began.elapsed() < TEST_TIMEOUT, "{:?}", began.elapsed());
+    let start = Instant::now();
+    assert_eq!(error_kind_of(branch.get(&replica, &key(1)).await), Some(ErrorKind::SiteUnavailable));
+    assert!(site.is_down() && start.elapsed() < TEST_TIMEOUT, "{:?}", start.elapsed());
     *nodes.transport.next_fault.lock() = Fault::Deliver;
-    wait_until_available(&site, &at).await
+    wait_until_available(&site, &replica).await
 }
 
 /// A new coordinator is not blocked by the old one's locks, and the old one is fenced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn newer_epoch_fences_old_coordinator() -> TestResult {
-    let nodes = Nodes::new()?;
+    let nodes = NodePair::new()?;
     let old = nodes.site(1);
-    let at = create_accounts(&old, 3).await?;
+    let replica = create_accounts(&old, 3).await?;
     let branch = begin(&old, Isolation::ReadCommitted).await?;
-    set(&*branch, &at, 1, 5).await?;
+    set_balance(&*branch, &replica, 1, 5).await?;
     let idle = begin(&old, Isolation::ReadCommitted).await?;
     let (name, prepared) = (PreparedName::new("atoll_old:1")?, begin(&old, Isolation::ReadCommitted).await?);
-    set(&*prepared, &at, 2, 6).await?;
+    set_balance(&*prepared, &replica, 2, 6).await?;
     prepared.prepare(&name).await?;
 
     let new = nodes.site(2);
     let next = new.begin(BranchOptions::default()).await?;
-    assert_eq!(lock(&*next, &at, 1).await?.row, Some(account(1, "1@x", 100)));
+    assert_eq!(lock(&*next, &replica, 1).await?.row, Some(account(1, "1@x", 100)));
     for outcome in [
-        failure(branch.get(&at, &key(1)).await),
-        failure(branch.commit().await),
-        failure(idle.get(&at, &key(1)).await),
-        failure(old.read(&at, &key(1), &[0]).await),
-        failure(old.in_doubt().await),
-        failure(read_first_account(&nodes.site(1), &at).await),
+        error_kind_of(branch.get(&replica, &key(1)).await),
+        error_kind_of(branch.commit().await),
+        error_kind_of(idle.get(&replica, &key(1)).await),
+        error_kind_of(old.read(&replica, &key(1), &[0]).await),
+        error_kind_of(old.in_doubt().await),
+        error_kind_of(read_first_account(&nodes.site(1), &replica).await),
     ] {
         assert_eq!(outcome, Some(ErrorKind::CoordinatorChanged));
     }
-    set(&*next, &at, 1, 7).await?;
+    set_balance(&*next, &replica, 1, 7).await?;
     next.commit().await?;
     // The new coordinator can finish the old one's prepared transaction.
-    assert_eq!(new.finish(&name, true).await?, FinishOutcome::Now);
-    assert_eq!(new.read(&at, &key(2), &[0, 1, 2]).await?, Some(account(2, "2@x", 6)));
+    assert_eq!(new.finish(&name, true).await?, FinishOutcome::Resolved);
+    assert_eq!(new.read(&replica, &key(2), &[0, 1, 2]).await?, Some(account(2, "2@x", 6)));
     Ok(())
 }
 
@@ -402,37 +413,37 @@ async fn newer_epoch_fences_old_coordinator() -> TestResult {
 /// can write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fences_ended_incarnation() -> TestResult {
-    let nodes = Nodes::new()?;
-    let server = SiteServer::new(Arc::new(Engine(nodes.engine.clone())));
-    nodes.network.kill(THERE);
-    nodes.network.listen(THERE, RpcHandlers::default().with(Service::Sites, server.clone()));
-    let (lost, next) =
+    let nodes = NodePair::new()?;
+    let server = SiteServer::new(Arc::new(TestSiteHost(nodes.engine.clone())));
+    nodes.network.kill(REMOTE_ADDRESS);
+    nodes.network.listen(REMOTE_ADDRESS, RpcHandlers::default().with(Service::Sites, server.clone()));
+    let (ended_site, next) =
         (nodes.site_for(Caller { epoch: 1, incarnation: 3 }), nodes.site_for(Caller { epoch: 1, incarnation: 4 }));
-    let at = create_accounts(&lost, 3).await?;
-    let branch = begin(&lost, Isolation::ReadCommitted).await?;
-    set(&*branch, &at, 1, 5).await?;
+    let replica = create_accounts(&ended_site, 3).await?;
+    let branch = begin(&ended_site, Isolation::ReadCommitted).await?;
+    set_balance(&*branch, &replica, 1, 5).await?;
     server.fence_incarnations(&Incarnations::new(3, [1, 2]), 1).await?;
     // The commit may have been sent before the client noticed the fence. Its outcome is then unknown.
-    let outcome = failure(branch.commit().await);
+    let outcome = error_kind_of(branch.commit().await);
     assert!(
         matches!(outcome, Some(ErrorKind::CoordinatorChanged | ErrorKind::StatementCompletionUnknown)),
         "{outcome:?}"
     );
-    assert_eq!(failure(read_first_account(&lost, &at).await), Some(ErrorKind::CoordinatorChanged));
+    assert_eq!(error_kind_of(read_first_account(&ended_site, &replica).await), Some(ErrorKind::CoordinatorChanged));
     let branch = begin(&next, Isolation::ReadCommitted).await?;
-    assert_eq!(lock(&*branch, &at, 1).await?.row, Some(account(1, "1@x", 100)));
-    set(&*branch, &at, 1, 7).await?;
+    assert_eq!(lock(&*branch, &replica, 1).await?.row, Some(account(1, "1@x", 100)));
+    set_balance(&*branch, &replica, 1, 7).await?;
     branch.commit().await?;
     // The server also receives ended incarnations from other nodes' probes.
     let branch = begin(&next, Isolation::ReadCommitted).await?;
-    set(&*branch, &at, 1, 8).await?;
-    let (known, incarnations) = watch::channel(Incarnations::default());
-    let present = nodes.site_with_incarnations(incarnations, Caller { epoch: 1, incarnation: 5 });
-    known.send(Incarnations::new(5, [1, 5]))?;
-    present.fence_incarnations(FenceTarget::Incarnation(4)).await?;
+    set_balance(&*branch, &replica, 1, 8).await?;
+    let (incarnations_sender, incarnations) = watch::channel(Incarnations::default());
+    let current_site = nodes.site_with_incarnations(incarnations, Caller { epoch: 1, incarnation: 5 });
+    incarnations_sender.send(Incarnations::new(5, [1, 5]))?;
+    current_site.fence_incarnations(FenceTarget::Incarnation(4)).await?;
     assert!(branch.commit().await.is_err());
-    let branch = begin(&present, Isolation::ReadCommitted).await?;
-    assert_eq!(lock(&*branch, &at, 1).await?.row, Some(account(1, "1@x", 7)));
+    let branch = begin(&current_site, Isolation::ReadCommitted).await?;
+    assert_eq!(lock(&*branch, &replica, 1).await?.row, Some(account(1, "1@x", 7)));
     branch.rollback();
     // Fencing works in a new epoch in which no other node has used the sites yet.
     nodes.engine.admit(2).await?;
@@ -442,38 +453,38 @@ async fn fences_ended_incarnation() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_lock_blockers() -> TestResult {
-    let nodes = Nodes::new()?;
+    let nodes = NodePair::new()?;
     let site = nodes.site(1);
-    let at = create_accounts(&site, 3).await?;
+    let replica = create_accounts(&site, 3).await?;
     let holder = begin(&site, Isolation::ReadCommitted).await?;
-    lock(&*holder, &at, 1).await?;
-    let waiting = site.begin(BranchOptions::default()).await?;
-    let seen = async {
-        wait_until("the blocker was not reported", || waiting.blocked_by() == [holder.lock_owner()]).await?;
+    lock(&*holder, &replica, 1).await?;
+    let waiter = site.begin(BranchOptions::default()).await?;
+    let blocker_check = async {
+        wait_until("the blocker was not reported", || waiter.blocked_by() == [holder.lock_owner()]).await?;
         holder.rollback();
         Ok::<_, Box<dyn std::error::Error>>(())
     };
-    let (locked, seen) = tokio::join!(lock(&*waiting, &at, 1), seen);
-    seen?;
+    let (locked, blocker_check) = tokio::join!(lock(&*waiter, &replica, 1), blocker_check);
+    blocker_check?;
     assert!(locked?.locked);
-    assert!(waiting.get(&at, &key(1)).await?.is_some());
-    wait_until("the blocker was not cleared", || waiting.blocked_by().is_empty()).await
+    assert!(waiter.get(&replica, &key(1)).await?.is_some());
+    wait_until("the blocker was not cleared", || waiter.blocked_by().is_empty()).await
 }
 
 /// A request that is no longer being polled does not block other requests of the branch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unpolled_request_does_not_block_others() -> TestResult {
-    let nodes = Nodes::new()?;
+    let nodes = NodePair::new()?;
     let site = nodes.site(1);
-    let at = create_accounts(&site, 3).await?;
+    let replica = create_accounts(&site, 3).await?;
     let holder = begin(&site, Isolation::ReadCommitted).await?;
-    lock(&*holder, &at, 1).await?;
+    lock(&*holder, &replica, 1).await?;
     let branch = site.begin(BranchOptions::default()).await?;
-    let mut locking = std::pin::pin!(lock(&*branch, &at, 1));
+    let mut locking = std::pin::pin!(lock(&*branch, &replica, 1));
     assert!(futures::poll!(&mut locking).is_pending());
     for id in [1, 2] {
-        let found = tokio::time::timeout(TEST_TIMEOUT, branch.get(&at, &key(id))).await??;
-        assert_eq!(found, Some(account(id, &format!("{id}@x"), 100)));
+        let row = tokio::time::timeout(TEST_TIMEOUT, branch.get(&replica, &key(id))).await??;
+        assert_eq!(row, Some(account(id, &format!("{id}@x"), 100)));
     }
     holder.rollback();
     assert!(locking.await?.locked);
@@ -483,7 +494,7 @@ async fn unpolled_request_does_not_block_others() -> TestResult {
 /// Rows can be larger than a transport message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transfers_rows_larger_than_a_message() -> TestResult {
-    let nodes = Nodes::new()?;
+    let nodes = NodePair::new()?;
     let site = nodes.site(1);
     let columns = vec![column(1, "id", SqlType::Int4, true), column(2, "x", SqlType::Text, false)];
     let at = replica(&Arc::new(table("large", columns, 1, vec![])), 0, site.id());

@@ -19,15 +19,15 @@ pub const PASSWORD: &str = "s3cret";
 pub struct Server {
     process: Option<Child>,
     directory: TempDir,
-    programs: PathBuf,
+    bin_dir: PathBuf,
     account: Option<(u32, u32)>,
     pub address: SocketAddr,
     databases: AtomicU32,
     pub settings: Vec<String>,
 }
 
-fn failed(what: &str, why: impl std::fmt::Display) -> io::Error {
-    io::Error::other(format!("{what}: {why}"))
+fn setup_error(context: &str, cause: impl std::fmt::Display) -> io::Error {
+    io::Error::other(format!("{context}: {cause}"))
 }
 
 impl Server {
@@ -46,8 +46,8 @@ impl Server {
         let mut server = Server {
             process: None,
             directory,
-            programs: postgres_programs()
-                .ok_or_else(|| failed("PostgreSQL is not installed", "scripts/test installs it"))?,
+            bin_dir: postgres_programs()
+                .ok_or_else(|| setup_error("PostgreSQL is not installed", "scripts/test installs it"))?,
             account,
             address: (Ipv4Addr::LOCALHOST, free_port()?).into(),
             databases: AtomicU32::new(0),
@@ -58,24 +58,24 @@ impl Server {
         let init = server
             .command("initdb")
             .args(["--no-sync", "--username=postgres", "--auth=scram-sha-256", "--encoding=UTF8", "--pgdata"])
-            .arg(server.data())
+            .arg(server.data_dir())
             // Use a collation that differs from byte order, to expose code that relies on the database's collation.
             .args(["--locale=C.UTF-8", "--locale-provider=icu", "--icu-locale=en-US"])
             .arg(format!("--pwfile={}", password.display()))
             .output()?;
         if !init.status.success() {
-            return Err(failed("initdb", String::from_utf8_lossy(&init.stderr)));
+            return Err(setup_error("initdb", String::from_utf8_lossy(&init.stderr)));
         }
-        server.start_again().await?;
+        server.restart().await?;
         Ok(server)
     }
 
-    fn data(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.directory.path().join("data")
     }
 
     fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(self.programs.join(program));
+        let mut command = Command::new(self.bin_dir.join(program));
         command.current_dir(self.directory.path()).env_remove("PGDATA").stdin(Stdio::null());
         if let Some((uid, gid)) = self.account {
             command.uid(uid).gid(gid);
@@ -84,13 +84,13 @@ impl Server {
     }
 
     /// Starts or restarts the server on its port, and waits until it accepts connections.
-    pub async fn start_again(&mut self) -> io::Result<()> {
+    pub async fn restart(&mut self) -> io::Result<()> {
         let path = self.directory.path().join("log");
         let log = File::options().create(true).append(true).open(&path)?;
         let mut command = self.command("postgres");
         command
             .arg("-D")
-            .arg(self.data())
+            .arg(self.data_dir())
             .args(["-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories=", "-c", "fsync=off"])
             .args(["-c", "deadlock_timeout=100ms", "-c", &format!("port={}", self.address.port())]);
         for setting in &self.settings {
@@ -102,7 +102,7 @@ impl Server {
             match tokio_postgres::connect(&self.url("postgres"), NoTls).await {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() > deadline => {
-                    return Err(failed("postgres", format!("{error}; {}", std::fs::read_to_string(&path)?)));
+                    return Err(setup_error("postgres", format!("{error}; {}", std::fs::read_to_string(&path)?)));
                 }
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
@@ -116,10 +116,10 @@ impl Server {
 
     /// Stops the server immediately, as in a crash. The next start runs WAL recovery.
     pub fn crash(&mut self) {
-        self.end("-QUIT");
+        self.stop_with_signal("-QUIT");
     }
 
-    fn end(&mut self, signal: &str) {
+    fn stop_with_signal(&mut self, signal: &str) {
         let Some(mut process) = self.process.take() else { return };
         // Ignore errors. The wait below is bounded.
         let _ = Command::new("kill").args([signal, &process.id().to_string()]).status();
@@ -130,10 +130,10 @@ impl Server {
     }
 
     /// Enables TLS with the given certificate and key from the next start.
-    pub fn encrypt(&mut self, certificate: &std::path::Path, key: &std::path::Path) -> io::Result<()> {
+    pub fn enable_tls(&mut self, certificate: &std::path::Path, key: &std::path::Path) -> io::Result<()> {
         use std::os::unix::fs::PermissionsExt as _;
         for (from, to) in [(certificate, "server.crt"), (key, "server.key")] {
-            let to = self.data().join(to);
+            let to = self.data_dir().join(to);
             std::fs::copy(from, &to)?;
             std::fs::set_permissions(&to, std::fs::Permissions::from_mode(0o600))?;
             if let Some((uid, gid)) = self.account {
@@ -150,7 +150,7 @@ impl Server {
     }
 
     /// Creates a database and returns its name.
-    pub async fn database(&self) -> Result<String, Box<dyn std::error::Error>> {
+    pub async fn create_database(&self) -> Result<String, Box<dyn std::error::Error>> {
         let name = format!("test{}", self.databases.fetch_add(1, Ordering::Relaxed));
         self.run("postgres", &format!("CREATE DATABASE {name}")).await?;
         Ok(name)
@@ -167,7 +167,7 @@ impl Server {
     }
 
     /// Runs a query that returns one number.
-    pub async fn number(&self, database: &str, sql: &str) -> Result<i64, Box<dyn std::error::Error>> {
+    pub async fn query_number(&self, database: &str, sql: &str) -> Result<i64, Box<dyn std::error::Error>> {
         let (client, connection) = tokio_postgres::connect(&self.url(database), NoTls).await?;
         tokio::spawn(connection);
         Ok(client.query_one(sql, &[]).await?.try_get(0)?)
@@ -176,6 +176,6 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.end("-INT");
+        self.stop_with_signal("-INT");
     }
 }

@@ -1,8 +1,8 @@
 //! Checks of isolation, commit and rollback.
 
 use crate::fixture::{
-    Fixture, LOCK_TIMEOUT, TestResult, account, accounts, begin, count, failure, full_scan, insert, key, lock, replica,
-    set,
+    Fixture, LOCK_TIMEOUT, TestResult, account, accounts, begin, count, error_kind_of, full_scan, insert, key, lock,
+    replica, set_balance,
 };
 use atoll_model::{ErrorKind, Row, Value};
 use atoll_ports::site::{BranchOptions, Isolation, LockMode, LockWait, RowChange, ScanRequest};
@@ -13,245 +13,247 @@ use std::time::{Duration, Instant};
 
 const LEVELS: [Isolation; 3] = [Isolation::ReadCommitted, Isolation::RepeatableRead, Isolation::Serializable];
 
-pub async fn writes_are_invisible_before_commit(world: &Fixture) -> TestResult {
-    let at = world.accounts(0).await?;
-    let writer = world.begin(Isolation::ReadCommitted).await?;
-    writer.apply(&at, vec![insert(1, "1@x", 1)]).await?;
-    let [here, there] = &world.sites;
-    let shared = here.participant() == there.participant();
-    let other = replica(&at.table, 0, there.id());
-    if shared {
+pub async fn writes_are_invisible_before_commit(fixture: &Fixture) -> TestResult {
+    let target = fixture.accounts(0).await?;
+    let writer = fixture.begin(Isolation::ReadCommitted).await?;
+    writer.apply(&target, vec![insert(1, "1@x", 1)]).await?;
+    let [first_site, second_site] = &fixture.sites;
+    let same_participant = first_site.participant() == second_site.participant();
+    let other = replica(&target.table, 0, second_site.id());
+    if same_participant {
         // One branch covers every site of a participant, and commits them atomically.
         writer.apply(&other, vec![insert(1, "1@x", 1)]).await?;
     }
-    let reader = world.begin(Isolation::RepeatableRead).await?;
-    assert_eq!(reader.get(&at, &key(1)).await?, None);
+    let reader = fixture.begin(Isolation::RepeatableRead).await?;
+    assert_eq!(reader.get(&target, &key(1)).await?, None);
     let committed = writer.commit().await?;
-    assert_eq!(reader.get(&at, &key(1)).await?, None, "the reader keeps its snapshot");
-    let reader = world.begin(Isolation::RepeatableRead).await?;
+    assert_eq!(reader.get(&target, &key(1)).await?, None, "the reader keeps its snapshot");
+    let reader = fixture.begin(Isolation::RepeatableRead).await?;
     assert!(reader.snapshot() >= committed);
-    assert_eq!(reader.get(&at, &key(1)).await?, Some(account(1, "1@x", 1)));
-    if shared {
+    assert_eq!(reader.get(&target, &key(1)).await?, Some(account(1, "1@x", 1)));
+    if same_participant {
         assert_eq!(reader.get(&other, &key(1)).await?, Some(account(1, "1@x", 1)));
     }
     // A branch that has ended rejects further calls.
-    assert!(failure(writer.apply(&at, vec![insert(2, "2@x", 1)]).await).is_some());
+    assert!(error_kind_of(writer.apply(&target, vec![insert(2, "2@x", 1)]).await).is_some());
     Ok(())
 }
 
 /// Checks that under `ReadCommitted`, all reads of a statement share one snapshot, and the next statement gets a newer
 /// one.
-pub async fn one_snapshot_for_a_statement(world: &Fixture) -> TestResult {
-    let (at, other) = (world.accounts(2).await?, world.accounts(2).await?);
-    let branch = world.begin(Isolation::ReadCommitted).await?;
-    assert_eq!(count(&*branch, &at, full_scan(&at)).await?, 2);
-    world.write(&at, vec![insert(3, "3@x", 1)]).await?;
-    world.write(&other, vec![insert(3, "3@x", 1)]).await?;
+pub async fn one_snapshot_for_a_statement(fixture: &Fixture) -> TestResult {
+    let (replica, other) = (fixture.accounts(2).await?, fixture.accounts(2).await?);
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
+    assert_eq!(count(&*branch, &replica, full_scan(&replica)).await?, 2);
+    fixture.write(&replica, vec![insert(3, "3@x", 1)]).await?;
+    fixture.write(&other, vec![insert(3, "3@x", 1)]).await?;
     assert_eq!(count(&*branch, &other, full_scan(&other)).await?, 2);
-    assert_eq!(branch.get(&at, &key(3)).await?, None);
+    assert_eq!(branch.get(&replica, &key(3)).await?, None);
     branch.begin_statement();
-    assert_eq!(count(&*branch, &at, full_scan(&at)).await?, 3);
+    assert_eq!(count(&*branch, &replica, full_scan(&replica)).await?, 3);
     assert_eq!(count(&*branch, &other, full_scan(&other)).await?, 3);
 
     // The snapshot can be taken before the first read.
-    for &isolation in world.snapshot_levels() {
-        let branch = world.begin(isolation).await?;
+    for &isolation in fixture.snapshot_levels() {
+        let branch = fixture.begin(isolation).await?;
         branch.take_snapshot().await?;
-        let before = world.rows(&at).await?.len();
+        let before = fixture.rows(&replica).await?.len();
         let id = 10 + before as i32;
-        world.write(&at, vec![insert(id, &format!("{id}"), 1)]).await?;
-        assert_eq!(count(&*branch, &at, full_scan(&at)).await?, before, "{isolation:?}");
+        fixture.write(&replica, vec![insert(id, &format!("{id}"), 1)]).await?;
+        assert_eq!(count(&*branch, &replica, full_scan(&replica)).await?, before, "{isolation:?}");
     }
     Ok(())
 }
 
-pub async fn one_snapshot_for_a_transaction(world: &Fixture) -> TestResult {
-    let at = world.accounts(2).await?;
-    for &isolation in &world.snapshot_levels()[1..] {
-        let branch = world.begin(isolation).await?;
-        let before = count(&*branch, &at, full_scan(&at)).await?;
+pub async fn one_snapshot_for_a_transaction(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(2).await?;
+    for &isolation in &fixture.snapshot_levels()[1..] {
+        let branch = fixture.begin(isolation).await?;
+        let before = count(&*branch, &replica, full_scan(&replica)).await?;
         let id = 10 + before as i32;
-        world.write(&at, vec![insert(id, &format!("{id}"), 1)]).await?;
+        fixture.write(&replica, vec![insert(id, &format!("{id}"), 1)]).await?;
         branch.begin_statement();
-        assert_eq!(count(&*branch, &at, full_scan(&at)).await?, before);
-        assert_eq!(branch.get(&at, &key(id)).await?, None);
+        assert_eq!(count(&*branch, &replica, full_scan(&replica)).await?, before);
+        assert_eq!(branch.get(&replica, &key(id)).await?, None);
     }
     Ok(())
 }
 
-pub async fn own_writes(world: &Fixture) -> TestResult {
-    let at = world.accounts(2).await?;
+pub async fn own_writes(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(2).await?;
     for isolation in LEVELS {
-        let branch = world.begin(isolation).await?;
+        let branch = fixture.begin(isolation).await?;
         assert!(!branch.has_writes());
-        branch.apply(&at, vec![insert(3, "3@x", 1)]).await?;
+        branch.apply(&replica, vec![insert(3, "3@x", 1)]).await?;
         assert!(branch.has_writes());
-        set(&*branch, &at, 1, 7).await?;
-        assert_eq!(branch.get(&at, &key(3)).await?, Some(account(3, "3@x", 1)));
-        assert_eq!(branch.get(&at, &key(1)).await?, Some(account(1, "1@x", 7)));
-        assert_eq!(count(&*branch, &at, full_scan(&at)).await?, 3);
+        set_balance(&*branch, &replica, 1, 7).await?;
+        assert_eq!(branch.get(&replica, &key(3)).await?, Some(account(3, "3@x", 1)));
+        assert_eq!(branch.get(&replica, &key(1)).await?, Some(account(1, "1@x", 7)));
+        assert_eq!(count(&*branch, &replica, full_scan(&replica)).await?, 3);
         branch.begin_statement();
-        let locked = lock(&*branch, &at, 3).await?;
+        let locked = lock(&*branch, &replica, 3).await?;
         assert!(locked.row == Some(account(3, "3@x", 1)) && !locked.changed, "{locked:?}");
         branch.rollback();
     }
-    assert_eq!(world.rows(&at).await?.len(), 2);
+    assert_eq!(fixture.rows(&replica).await?.len(), 2);
     Ok(())
 }
 
-pub async fn dropping_rolls_back(world: &Fixture) -> TestResult {
-    let at = world.accounts(1).await?;
-    let dropped = world.begin(Isolation::ReadCommitted).await?;
-    dropped.apply(&at, vec![insert(8, "8@x", 1)]).await?;
-    set(&*dropped, &at, 1, 0).await?;
-    let began = Instant::now();
+pub async fn dropping_rolls_back(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(1).await?;
+    let dropped = fixture.begin(Isolation::ReadCommitted).await?;
+    dropped.apply(&replica, vec![insert(8, "8@x", 1)]).await?;
+    set_balance(&*dropped, &replica, 1, 0).await?;
+    let start = Instant::now();
     drop(dropped);
-    assert!(began.elapsed() < Duration::from_millis(50), "dropping a branch must not block");
+    assert!(start.elapsed() < Duration::from_millis(50), "dropping a branch must not block");
     // Its locks are released shortly afterwards.
-    let waiter = world.first_site().begin(BranchOptions::default()).await?;
-    waiter.apply(&at, vec![insert(8, "8@x", 2)]).await?;
-    set(&*waiter, &at, 1, 5).await?;
+    let waiter = fixture.first_site().begin(BranchOptions::default()).await?;
+    waiter.apply(&replica, vec![insert(8, "8@x", 2)]).await?;
+    set_balance(&*waiter, &replica, 1, 5).await?;
     waiter.commit().await?;
-    assert_eq!(world.rows(&at).await?, [account(1, "1@x", 5), account(8, "8@x", 2)]);
+    assert_eq!(fixture.rows(&replica).await?, [account(1, "1@x", 5), account(8, "8@x", 2)]);
 
     // A branch that is dropped while it waits for a lock also releases its locks.
-    let holder = world.begin(Isolation::ReadCommitted).await?;
-    lock(&*holder, &at, 1).await?;
-    let waiting = world.first_site().begin(BranchOptions::default()).await?;
-    waiting.apply(&at, vec![insert(9, "9@x", 1)]).await?;
-    let timed_out = tokio::time::timeout(LOCK_TIMEOUT, lock(&*waiting, &at, 1)).await;
+    let holder = fixture.begin(Isolation::ReadCommitted).await?;
+    lock(&*holder, &replica, 1).await?;
+    let blocked_branch = fixture.first_site().begin(BranchOptions::default()).await?;
+    blocked_branch.apply(&replica, vec![insert(9, "9@x", 1)]).await?;
+    let timed_out = tokio::time::timeout(LOCK_TIMEOUT, lock(&*blocked_branch, &replica, 1)).await;
     assert!(timed_out.is_err());
-    drop(waiting);
-    let next = world.first_site().begin(BranchOptions::default()).await?;
-    let taken = tokio::time::timeout(Duration::from_secs(5), next.apply(&at, vec![insert(9, "9@x", 2)])).await;
-    taken.map_err(|_| "the dropped branch still holds its locks")??;
+    drop(blocked_branch);
+    let next = fixture.first_site().begin(BranchOptions::default()).await?;
+    let insert_result =
+        tokio::time::timeout(Duration::from_secs(5), next.apply(&replica, vec![insert(9, "9@x", 2)])).await;
+    insert_result.map_err(|_| "the dropped branch still holds its locks")??;
     Ok(())
 }
 
 /// Checks that another task can roll a branch back at any await point of a call.
-pub async fn rollback_during_a_call(world: &Fixture) -> TestResult {
+pub async fn rollback_during_a_call(fixture: &Fixture) -> TestResult {
     for steps in 1..8 {
         // Use a new table, so that statements have to be prepared first.
-        let (at, branch) = (world.accounts(0).await?, world.begin(Isolation::ReadCommitted).await?);
-        let mut call = pin!(maybe_done(branch.apply(&at, vec![insert(1, "1@x", 1)])));
+        let (replica, branch) = (fixture.accounts(0).await?, fixture.begin(Isolation::ReadCommitted).await?);
+        let mut call = pin!(maybe_done(branch.apply(&replica, vec![insert(1, "1@x", 1)])));
         for _ in 0..steps {
             let _ = call.as_mut().now_or_never();
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         branch.rollback();
         call.await;
-        assert_eq!(world.rows(&at).await?, Vec::<Row>::new(), "after {steps} steps");
+        assert_eq!(fixture.rows(&replica).await?, Vec::<Row>::new(), "after {steps} steps");
         // The branch holds no locks either.
-        world.first_site().begin(BranchOptions::default()).await?.apply(&at, vec![insert(1, "1@x", 2)]).await?;
+        fixture.first_site().begin(BranchOptions::default()).await?.apply(&replica, vec![insert(1, "1@x", 2)]).await?;
     }
     Ok(())
 }
 
-pub async fn read_only(world: &Fixture) -> TestResult {
-    let at = world.accounts(1).await?;
+pub async fn read_only(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(1).await?;
     for isolation in LEVELS {
         let options = BranchOptions { isolation, read_only: true, ..BranchOptions::default() };
-        let branch = world.first_site().begin(options).await?;
-        assert!(branch.get(&at, &key(1)).await?.is_some());
-        let rejected = branch.apply(&at, vec![RowChange::Delete(account(1, "1@x", 100))]).await;
-        assert_eq!(failure(rejected), Some(ErrorKind::ReadOnlyTransaction));
+        let branch = fixture.first_site().begin(options).await?;
+        assert!(branch.get(&replica, &key(1)).await?.is_some());
+        let rejected = branch.apply(&replica, vec![RowChange::Delete(account(1, "1@x", 100))]).await;
+        assert_eq!(error_kind_of(rejected), Some(ErrorKind::ReadOnlyTransaction));
         assert!(!branch.has_writes());
     }
     Ok(())
 }
 
-pub async fn lost_updates(world: &Fixture) -> TestResult {
-    let at = world.accounts(1).await?;
-    for &isolation in &world.snapshot_levels()[1..] {
-        let late = world.begin(isolation).await?;
-        assert!(late.get(&at, &key(1)).await?.is_some());
-        let early = world.begin(Isolation::ReadCommitted).await?;
-        set(&*early, &at, 1, 5).await?;
-        early.commit().await?;
-        assert_eq!(failure(lock(&*late, &at, 1).await), Some(ErrorKind::SerializationFailure));
-        late.rollback();
+pub async fn lost_updates(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(1).await?;
+    for &isolation in &fixture.snapshot_levels()[1..] {
+        let stale_branch = fixture.begin(isolation).await?;
+        assert!(stale_branch.get(&replica, &key(1)).await?.is_some());
+        let writer = fixture.begin(Isolation::ReadCommitted).await?;
+        set_balance(&*writer, &replica, 1, 5).await?;
+        writer.commit().await?;
+        assert_eq!(error_kind_of(lock(&*stale_branch, &replica, 1).await), Some(ErrorKind::SerializationFailure));
+        stale_branch.rollback();
     }
     Ok(())
 }
 
 /// Checks that only `Serializable` prevents write skew, either by validation at commit or by read locks.
-pub async fn write_skew(world: &Fixture) -> TestResult {
-    for (isolation, passes) in [(Isolation::RepeatableRead, true), (Isolation::Serializable, false)] {
-        let at = world.accounts(2).await?;
-        let (a, b) = (world.begin(isolation).await?, world.begin(isolation).await?);
+pub async fn write_skew(fixture: &Fixture) -> TestResult {
+    for (isolation, both_commit) in [(Isolation::RepeatableRead, true), (Isolation::Serializable, false)] {
+        let replica = fixture.accounts(2).await?;
+        let (a, b) = (fixture.begin(isolation).await?, fixture.begin(isolation).await?);
         for branch in [&a, &b] {
             for id in [1, 2] {
-                branch.get(&at, &key(id)).await?;
+                branch.get(&replica, &key(id)).await?;
             }
         }
-        let both = tokio::join!(
+        let results = tokio::join!(
             async {
-                set(&*a, &at, 1, -1).await?;
+                set_balance(&*a, &replica, 1, -1).await?;
                 a.commit().await
             },
             async {
-                set(&*b, &at, 2, -1).await?;
+                set_balance(&*b, &replica, 2, -1).await?;
                 b.commit().await
             }
         );
-        let failed: Vec<_> = [both.0, both.1].into_iter().filter_map(failure).collect();
-        assert_eq!(failed.is_empty(), passes, "{isolation:?}: {failed:?}");
-        let locking = [ErrorKind::SerializationFailure, ErrorKind::LockTimeout, ErrorKind::Deadlock];
-        let known = if world.capabilities.optimistic { &locking[..1] } else { &locking[..] };
-        assert!(failed.iter().all(|kind| known.contains(kind)), "{failed:?}");
+        let failed: Vec<_> = [results.0, results.1].into_iter().filter_map(error_kind_of).collect();
+        assert_eq!(failed.is_empty(), both_commit, "{isolation:?}: {failed:?}");
+        let lock_errors = [ErrorKind::SerializationFailure, ErrorKind::LockTimeout, ErrorKind::Deadlock];
+        let allowed_errors = if fixture.capabilities.optimistic { &lock_errors[..1] } else { &lock_errors[..] };
+        assert!(failed.iter().all(|kind| allowed_errors.contains(kind)), "{failed:?}");
     }
     Ok(())
 }
 
 /// Checks that where `Serializable` locks its reads, other transactions cannot update those rows or insert phantoms.
-pub async fn serializable_locks_reads(world: &Fixture) -> TestResult {
-    if world.capabilities.optimistic {
+pub async fn serializable_locks_reads(fixture: &Fixture) -> TestResult {
+    if fixture.capabilities.optimistic {
         return Ok(());
     }
-    let at = world.accounts(3).await?;
-    let reader = world.begin(Isolation::Serializable).await?;
-    assert_eq!(count(&*reader, &at, full_scan(&at)).await?, 3);
-    let writer = world.begin(Isolation::ReadCommitted).await?;
-    assert_eq!(failure(set(&*writer, &at, 1, 5).await), Some(ErrorKind::LockTimeout));
+    let replica = fixture.accounts(3).await?;
+    let reader = fixture.begin(Isolation::Serializable).await?;
+    assert_eq!(count(&*reader, &replica, full_scan(&replica)).await?, 3);
+    let writer = fixture.begin(Isolation::ReadCommitted).await?;
+    assert_eq!(error_kind_of(set_balance(&*writer, &replica, 1, 5).await), Some(ErrorKind::LockTimeout));
     writer.rollback();
-    assert_eq!(failure(world.write(&at, vec![insert(4, "4@x", 1)]).await), Some(ErrorKind::LockTimeout));
-    assert_eq!(count(&*reader, &at, full_scan(&at)).await?, 3);
+    assert_eq!(error_kind_of(fixture.write(&replica, vec![insert(4, "4@x", 1)]).await), Some(ErrorKind::LockTimeout));
+    assert_eq!(count(&*reader, &replica, full_scan(&replica)).await?, 3);
     reader.commit().await?;
-    world.write(&at, vec![insert(4, "4@x", 1)]).await?;
+    fixture.write(&replica, vec![insert(4, "4@x", 1)]).await?;
     // Every kind of read fails on a row that has changed since the snapshot.
     for read_kind in 0..4 {
-        let reader = world.begin(Isolation::Serializable).await?;
+        let reader = fixture.begin(Isolation::Serializable).await?;
         reader.take_snapshot().await?;
         let id = 10 + read_kind;
-        world.write(&at, vec![insert(id, &format!("{id}@x"), 1)]).await?;
-        let all = full_scan(&at);
+        fixture.write(&replica, vec![insert(id, &format!("{id}@x"), 1)]).await?;
+        let all = full_scan(&replica);
         let failed = match read_kind {
-            0 => failure(reader.get(&at, &key(id)).await),
-            1 => failure(lock(&*reader, &at, id).await),
-            2 => failure(count(&*reader, &at, ScanRequest { columns: vec![], ..all }).await),
-            _ => failure(count(&*reader, &at, all).await),
+            0 => error_kind_of(reader.get(&replica, &key(id)).await),
+            1 => error_kind_of(lock(&*reader, &replica, id).await),
+            2 => error_kind_of(count(&*reader, &replica, ScanRequest { columns: vec![], ..all }).await),
+            _ => error_kind_of(count(&*reader, &replica, all).await),
         };
         assert_eq!(failed, Some(ErrorKind::SerializationFailure), "{read_kind}");
     }
     Ok(())
 }
 
-pub async fn deadlocks(world: &Fixture) -> TestResult {
-    let at = world.accounts(2).await?;
-    let waiter = BranchOptions { lock_timeout: Duration::from_secs(20), ..BranchOptions::default() };
-    let (a, b) = (world.first_site().begin(waiter).await?, world.first_site().begin(waiter).await?);
-    lock(&*a, &at, 1).await?;
-    lock(&*b, &at, 2).await?;
-    let cross = |branch: std::sync::Arc<dyn atoll_ports::site::Branch>, at, id| async move {
-        let outcome = lock(&*branch, &at, id).await;
+pub async fn deadlocks(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(2).await?;
+    let long_timeout = BranchOptions { lock_timeout: Duration::from_secs(20), ..BranchOptions::default() };
+    let (a, b) = (fixture.first_site().begin(long_timeout).await?, fixture.first_site().begin(long_timeout).await?);
+    lock(&*a, &replica, 1).await?;
+    lock(&*b, &replica, 2).await?;
+    let lock_or_roll_back = |branch: std::sync::Arc<dyn atoll_ports::site::Branch>, replica, id| async move {
+        let outcome = lock(&*branch, &replica, id).await;
         if outcome.is_err() {
             branch.rollback();
         }
         outcome.map(|_| branch)
     };
-    let (first, second) = tokio::join!(cross(a, at.clone(), 2), cross(b, at.clone(), 1));
-    let ends = [first.map(|_| ()), second.map(|_| ())].map(failure);
-    assert!(ends.contains(&Some(ErrorKind::Deadlock)) && ends.contains(&None), "{ends:?}");
+    let (first, second) =
+        tokio::join!(lock_or_roll_back(a, replica.clone(), 2), lock_or_roll_back(b, replica.clone(), 1));
+    let outcomes = [first.map(|_| ()), second.map(|_| ())].map(error_kind_of);
+    assert!(outcomes.contains(&Some(ErrorKind::Deadlock)) && outcomes.contains(&None), "{outcomes:?}");
     Ok(())
 }
 
@@ -259,94 +261,94 @@ fn ids(rows: &[Row]) -> Vec<Value> {
     rows.iter().map(|row| row[0].clone()).collect()
 }
 
-pub async fn savepoints(world: &Fixture) -> TestResult {
+pub async fn savepoints(fixture: &Fixture) -> TestResult {
     for isolation in LEVELS {
-        let at = world.accounts(1).await?;
-        let branch = world.begin(isolation).await?;
+        let replica = fixture.accounts(1).await?;
+        let branch = fixture.begin(isolation).await?;
         let outer = branch.savepoint();
         branch.rollback_to(outer);
-        branch.apply(&at, vec![insert(2, "2@x", 1)]).await?;
+        branch.apply(&replica, vec![insert(2, "2@x", 1)]).await?;
         let inner = branch.savepoint();
         let unused = branch.savepoint();
-        branch.apply(&at, vec![insert(3, "3@x", 1)]).await?;
-        set(&*branch, &at, 2, 9).await?;
+        branch.apply(&replica, vec![insert(3, "3@x", 1)]).await?;
+        set_balance(&*branch, &replica, 2, 9).await?;
         branch.rollback_to(unused);
-        branch.apply(&at, vec![insert(4, "4@x", 1)]).await?;
+        branch.apply(&replica, vec![insert(4, "4@x", 1)]).await?;
         branch.rollback_to(inner);
         branch.rollback_to(inner);
-        assert_eq!(branch.get(&at, &key(2)).await?, Some(account(2, "2@x", 1)));
-        branch.apply(&at, vec![insert(5, "5@x", 1)]).await?;
+        assert_eq!(branch.get(&replica, &key(2)).await?, Some(account(2, "2@x", 1)));
+        branch.apply(&replica, vec![insert(5, "5@x", 1)]).await?;
         branch.commit().await?;
-        assert_eq!(ids(&world.rows(&at).await?), [1, 2, 5].map(Value::Int4));
+        assert_eq!(ids(&fixture.rows(&replica).await?), [1, 2, 5].map(Value::Int4));
 
-        let branch = world.begin(isolation).await?;
+        let branch = fixture.begin(isolation).await?;
         let start = branch.savepoint();
-        branch.apply(&at, vec![insert(6, "6@x", 1)]).await?;
+        branch.apply(&replica, vec![insert(6, "6@x", 1)]).await?;
         branch.rollback_to(start);
         assert!(!branch.has_writes(), "all writes were rolled back");
         branch.commit().await?;
-        assert_eq!(world.rows(&at).await?.len(), 3);
+        assert_eq!(fixture.rows(&replica).await?.len(), 3);
     }
     Ok(())
 }
 
 /// Checks that a failed call requires a rollback and is never partially committed.
-pub async fn failed_calls(world: &Fixture) -> TestResult {
-    let at = world.accounts(2).await?;
-    let branch = world.begin(Isolation::ReadCommitted).await?;
-    branch.apply(&at, vec![insert(3, "3@x", 1)]).await?;
-    let mark = branch.savepoint();
-    let violation = branch.apply(&at, vec![insert(4, "4@x", 1), insert(5, "1@x", 1)]).await;
-    assert_eq!(failure(violation), Some(ErrorKind::UniqueViolation));
-    branch.rollback_to(mark);
-    branch.apply(&at, vec![insert(6, "6@x", 1)]).await?;
+pub async fn failed_calls(fixture: &Fixture) -> TestResult {
+    let replica = fixture.accounts(2).await?;
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
+    branch.apply(&replica, vec![insert(3, "3@x", 1)]).await?;
+    let savepoint = branch.savepoint();
+    let violation = branch.apply(&replica, vec![insert(4, "4@x", 1), insert(5, "1@x", 1)]).await;
+    assert_eq!(error_kind_of(violation), Some(ErrorKind::UniqueViolation));
+    branch.rollback_to(savepoint);
+    branch.apply(&replica, vec![insert(6, "6@x", 1)]).await?;
     branch.commit().await?;
-    assert_eq!(ids(&world.rows(&at).await?), [1, 2, 3, 6].map(Value::Int4));
+    assert_eq!(ids(&fixture.rows(&replica).await?), [1, 2, 3, 6].map(Value::Int4));
 
-    let branch = world.begin(Isolation::ReadCommitted).await?;
-    branch.apply(&at, vec![insert(7, "7@x", 1)]).await?;
-    let violation = branch.apply(&at, vec![insert(8, "8@x", 1), insert(9, "1@x", 1)]).await;
-    assert_eq!(failure(violation), Some(ErrorKind::UniqueViolation));
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
+    branch.apply(&replica, vec![insert(7, "7@x", 1)]).await?;
+    let violation = branch.apply(&replica, vec![insert(8, "8@x", 1), insert(9, "1@x", 1)]).await;
+    assert_eq!(error_kind_of(violation), Some(ErrorKind::UniqueViolation));
     // The engine may commit the earlier calls or roll them back, but the commit's result must report which.
     let committed = branch.commit().await.is_ok();
-    let left = world.rows(&at).await?;
-    assert!(!ids(&left).contains(&Value::Int4(8)), "part of a failed call was committed");
-    assert_eq!(ids(&left).contains(&Value::Int4(7)), committed);
+    let committed_rows = fixture.rows(&replica).await?;
+    assert!(!ids(&committed_rows).contains(&Value::Int4(8)), "part of a failed call was committed");
+    assert_eq!(ids(&committed_rows).contains(&Value::Int4(7)), committed);
 
-    let holder = world.begin(Isolation::ReadCommitted).await?;
-    lock(&*holder, &at, 1).await?;
-    let branch = world.begin(Isolation::ReadCommitted).await?;
-    let mark = branch.savepoint();
+    let holder = fixture.begin(Isolation::ReadCommitted).await?;
+    lock(&*holder, &replica, 1).await?;
+    let branch = fixture.begin(Isolation::ReadCommitted).await?;
+    let savepoint = branch.savepoint();
     for wait in [LockWait::Wait, LockWait::NoWait] {
-        let rejected = branch.lock(&at, &[key(1)], LockMode::Shared, wait).await;
-        assert_eq!(failure(rejected), Some(ErrorKind::LockTimeout));
-        branch.rollback_to(mark);
+        let rejected = branch.lock(&replica, &[key(1)], LockMode::Shared, wait).await;
+        assert_eq!(error_kind_of(rejected), Some(ErrorKind::LockTimeout));
+        branch.rollback_to(savepoint);
     }
     holder.rollback();
-    assert!(lock(&*branch, &at, 1).await?.locked);
+    assert!(lock(&*branch, &replica, 1).await?.locked);
     Ok(())
 }
 
-pub async fn statistics(world: &Fixture) -> TestResult {
-    let at = world.create(&accounts()).await?;
-    world.write(&at, (0..500).map(|i| insert(i, &format!("{i}"), 0)).collect()).await?;
-    world.analyze(&at).await?;
+pub async fn statistics(fixture: &Fixture) -> TestResult {
+    let replica = fixture.create(&accounts()).await?;
+    fixture.write(&replica, (0..500).map(|i| insert(i, &format!("{i}"), 0)).collect()).await?;
+    fixture.analyze(&replica).await?;
     let deadline = Instant::now() + Duration::from_secs(10);
     // Statistics are approximate and are fetched in the background.
     loop {
-        let found = world.first_site().statistics(at.fragment);
-        if found.rows == 500 && found.bytes > 0 {
+        let stats = fixture.first_site().statistics(replica.fragment);
+        if stats.rows == 500 && stats.bytes > 0 {
             break;
         }
-        assert!(Instant::now() < deadline, "{found:?}");
+        assert!(Instant::now() < deadline, "{stats:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let before = world.first_site().statistics(at.fragment).modifications;
-    world.write(&at, vec![insert(-1, "-1", 0)]).await?;
-    assert!(world.first_site().statistics(at.fragment).modifications > before);
+    let before = fixture.first_site().statistics(replica.fragment).change_version;
+    fixture.write(&replica, vec![insert(-1, "-1", 0)]).await?;
+    assert!(fixture.first_site().statistics(replica.fragment).change_version > before);
     // A replica that does not exist has no rows.
-    let unknown = begin(world.first_site(), Isolation::ReadCommitted).await?;
-    drop(unknown);
-    assert_eq!(world.first_site().statistics(accounts().fragments[0].id).rows, 0);
+    let branch = begin(fixture.first_site(), Isolation::ReadCommitted).await?;
+    drop(branch);
+    assert_eq!(fixture.first_site().statistics(accounts().fragments[0].id).rows, 0);
     Ok(())
 }

@@ -3,8 +3,8 @@
 
 use crate::fixture::{Fixture, TestResult};
 use crate::queries::{
-    TRICKY_STRINGS, column_ref, executes_queries, int, run_query, run_query_sorted, sort_ascending, sorted,
-    texts_table, values,
+    TRICKY_STRINGS, column_ref, create_texts_table, executes_queries, int, run_query, run_query_sorted, select_exprs,
+    sort_ascending, sorted,
 };
 use atoll_model::{Row, SqlType, Value};
 use atoll_ports::query::{Aggregate, Arithmetic, SiteExpr, SiteQuery, SortKey, WindowFunction};
@@ -24,7 +24,7 @@ fn window_aggregate(
 
 /// Builds the expected result for the table of strings. `row` receives each row's id, its string, and the number of
 /// distinct smaller strings.
-fn expected(row: impl Fn(i32, Option<(&str, i64)>) -> Row) -> Vec<Row> {
+fn expected_rows(row: impl Fn(i32, Option<(&str, i64)>) -> Row) -> Vec<Row> {
     let mut texts = TRICKY_STRINGS.to_vec();
     texts.sort_unstable();
     let smaller = |text: &str| texts.iter().filter(|other| **other < text).count() as i64;
@@ -38,69 +38,70 @@ fn ints<const N: usize>(id: i32, values: [i64; N]) -> Row {
     std::iter::once(Value::Int4(id)).chain(values.map(Value::Int8)).collect()
 }
 
-pub async fn numbers_and_ranks(world: &Fixture) -> TestResult {
-    if !executes_queries(world) {
+pub async fn numbers_and_ranks(fixture: &Fixture) -> TestResult {
+    if !executes_queries(fixture) {
         return Ok(());
     }
-    let at = texts_table(world).await?;
-    let last_first = || vec![SortKey { expr: column_ref(&at, 0), descending: true, nulls_first: false }];
-    let by_text = |nulls_first| vec![SortKey { expr: column_ref(&at, 2), descending: false, nulls_first }];
+    let replica = create_texts_table(fixture).await?;
+    let by_id_descending = || vec![SortKey { expr: column_ref(&replica, 0), descending: true, nulls_first: false }];
+    let by_text = |nulls_first| vec![SortKey { expr: column_ref(&replica, 2), descending: false, nulls_first }];
     let exprs = vec![
-        column_ref(&at, 0),
-        window(WindowFunction::RowNumber, vec![column_ref(&at, 1)], last_first()),
-        window(WindowFunction::RowNumber, vec![column_ref(&at, 2)], last_first()),
+        column_ref(&replica, 0),
+        window(WindowFunction::RowNumber, vec![column_ref(&replica, 1)], by_id_descending()),
+        window(WindowFunction::RowNumber, vec![column_ref(&replica, 2)], by_id_descending()),
         window(WindowFunction::Rank, vec![], by_text(true)),
         window(WindowFunction::DenseRank, vec![], by_text(false)),
     ];
-    let got = run_query_sorted(world, values(&at, exprs)).await?;
-    let want = expected(|id, text| match text {
+    let actual = run_query_sorted(fixture, select_exprs(&replica, exprs)).await?;
+    let expected = expected_rows(|id, text| match text {
         Some((_, smaller)) => {
             let number = if id < TRICKY_STRINGS.len() as i32 { 2 } else { 1 };
             ints(id, [number, number, 2 + 2 * smaller, 1 + smaller])
         }
         None => ints(id, [1, 1, 1, 1 + TRICKY_STRINGS.len() as i64]),
     });
-    assert_eq!(got, want);
+    assert_eq!(actual, expected);
     Ok(())
 }
 
-pub async fn aggregates(world: &Fixture) -> TestResult {
-    if !executes_queries(world) {
+pub async fn aggregates(fixture: &Fixture) -> TestResult {
+    if !executes_queries(fixture) {
         return Ok(());
     }
-    let at = texts_table(world).await?;
-    let by_text = || vec![SortKey { expr: column_ref(&at, 2), descending: true, nulls_first: true }];
+    let replica = create_texts_table(fixture).await?;
+    let by_text = || vec![SortKey { expr: column_ref(&replica, 2), descending: true, nulls_first: true }];
     let counted = window_aggregate(Aggregate::Count, None, vec![], by_text());
-    let more = SiteExpr::Widen(Box::new(int(1)), SqlType::Int8);
+    let one = SiteExpr::Widen(Box::new(int(1)), SqlType::Int8);
     let exprs = vec![
-        column_ref(&at, 0),
-        window_aggregate(Aggregate::Count, Some(column_ref(&at, 1)), vec![column_ref(&at, 1)], vec![]),
-        window_aggregate(Aggregate::Sum, Some(column_ref(&at, 0)), vec![column_ref(&at, 1)], vec![]),
-        window_aggregate(Aggregate::Max, Some(column_ref(&at, 0)), vec![], vec![]),
+        column_ref(&replica, 0),
+        window_aggregate(Aggregate::Count, Some(column_ref(&replica, 1)), vec![column_ref(&replica, 1)], vec![]),
+        window_aggregate(Aggregate::Sum, Some(column_ref(&replica, 0)), vec![column_ref(&replica, 1)], vec![]),
+        window_aggregate(Aggregate::Max, Some(column_ref(&replica, 0)), vec![], vec![]),
         // The default frame ends at the last peer row.
-        SiteExpr::Arithmetic(Arithmetic::Add, Box::new(counted), Box::new(more), SqlType::Int8),
+        SiteExpr::Arithmetic(Arithmetic::Add, Box::new(counted), Box::new(one), SqlType::Int8),
     ];
-    let got = run_query_sorted(world, values(&at, exprs)).await?;
+    let actual = run_query_sorted(fixture, select_exprs(&replica, exprs)).await?;
     let texts = TRICKY_STRINGS.len() as i64;
-    let want = expected(|id, text| match text {
+    let expected = expected_rows(|id, text| match text {
         Some((_, smaller)) => {
             let first = i64::from(id) % texts;
             ints(id, [2, 2 * first + texts, 100, 1 + 2 * (texts - smaller) + 1])
         }
         None => ints(id, [0, 100, 100, 2]),
     });
-    assert_eq!(got, want);
+    assert_eq!(actual, expected);
     Ok(())
 }
 
-pub async fn order_by_window_with_limit(world: &Fixture) -> TestResult {
-    if !executes_queries(world) {
+pub async fn order_by_window_with_limit(fixture: &Fixture) -> TestResult {
+    if !executes_queries(fixture) {
         return Ok(());
     }
-    let at = texts_table(world).await?;
-    let number = window(WindowFunction::RowNumber, vec![], vec![sort_ascending(column_ref(&at, 0))]);
+    let replica = create_texts_table(fixture).await?;
+    let number = window(WindowFunction::RowNumber, vec![], vec![sort_ascending(column_ref(&replica, 0))]);
     let order = vec![SortKey { expr: number.clone(), descending: true, nulls_first: false }];
-    let query = SiteQuery { order, limit: Some(2), offset: 1, ..values(&at, vec![column_ref(&at, 0), number]) };
-    assert_eq!(run_query(world, query).await?, [ints(23, [24]), ints(22, [23])]);
+    let query =
+        SiteQuery { order, limit: Some(2), offset: 1, ..select_exprs(&replica, vec![column_ref(&replica, 0), number]) };
+    assert_eq!(run_query(fixture, query).await?, [ints(23, [24]), ints(22, [23])]);
     Ok(())
 }

@@ -18,10 +18,10 @@ use std::time::Duration;
 async fn start_three_nodes() -> TestResult<(Network, Detours)> {
     let network = Network::default();
     let node = |id: NodeId, address: &str| {
-        let detours = Detours::around(network.transport(id, address));
+        let detours = Detours::new(network.transport(id, address));
         let identify = unary_handler(|from, _| async move { Ok(Bytes::from(from.to_string())) });
-        let own: RpcHandlers = heartbeats().with(Service::Sites, Arc::new(identify));
-        network.listen(address, with_relay(&detours, own));
+        let handlers: RpcHandlers = heartbeats().with(Service::Sites, Arc::new(identify));
+        network.listen(address, with_relay(&detours, handlers));
         detours
     };
     let client = node(CLIENT, "asking");
@@ -34,12 +34,12 @@ async fn start_three_nodes() -> TestResult<(Network, Detours)> {
 }
 
 async fn wait_until_direct(detours: &Detours, address: &str) -> TestResult {
-    let ending = async {
+    let detour_removed = async {
         while detours.relay_for(address).is_some() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    within_timeout("direct route", ending).await
+    within_timeout("direct route", detour_removed).await
 }
 
 #[tokio::test]
@@ -86,7 +86,7 @@ async fn finds_new_relay_when_relay_fails() -> TestResult {
     let outcome = client.call("answering", Service::Sites, Bytes::new(), TEST_TIMEOUT).await;
     // The relay's failure must not be reported as a connection refused by the destination.
     assert!(matches!(outcome, Err(RpcError::Unreachable(_))), "{outcome:?}");
-    let fourth = Detours::around(network.transport(NodeId(4), "fourth"));
+    let fourth = Detours::new(network.transport(NodeId(4), "fourth"));
     network.listen("fourth", with_relay(&fourth, heartbeats()));
     client.call("fourth", Service::Membership, Bytes::new(), TEST_TIMEOUT).await?;
     wait_for_detour(&client, "answering").await?;

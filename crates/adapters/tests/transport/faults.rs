@@ -4,7 +4,7 @@ use crate::fixture::{
     CLIENT, CLUSTER, SERVER, TEST_TIMEOUT, TestResult, echo, options, sites, start_server, stream_handler,
     unary_handler, within_timeout,
 };
-use crate::proxy::{FRAGILE, Proxy};
+use crate::proxy::{CORRUPTION_TRIGGER, Proxy};
 use atoll_adapters::transport::grpc::{GrpcServer, GrpcTransport, Options, Versions, listen};
 use atoll_model::{ClusterId, Error, ErrorKind};
 use atoll_ports::transport::{RpcError, RpcStream, Service, Transport};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
-const FRAGILE_MESSAGE: Bytes = Bytes::from_static(FRAGILE);
+const CORRUPTIBLE_MESSAGE: Bytes = Bytes::from_static(CORRUPTION_TRIGGER);
 
 async fn echo_server(options: Options) -> TestResult<GrpcServer> {
     start_server(echo(), options).await
@@ -26,12 +26,16 @@ fn client(options: Options) -> GrpcTransport {
     transport
 }
 
-async fn ask(transport: &GrpcTransport, address: impl ToString, request: &'static str) -> Result<Bytes, RpcError> {
+async fn call_sites(
+    transport: &GrpcTransport,
+    address: impl ToString,
+    request: &'static str,
+) -> Result<Bytes, RpcError> {
     transport.call(&address.to_string(), Service::Sites, request.into(), TEST_TIMEOUT).await
 }
 
 /// Returns the error with which the server rejected a request.
-fn adoption_error(outcome: Result<Bytes, RpcError>) -> TestResult<Error> {
+fn expect_remote_error(outcome: Result<Bytes, RpcError>) -> TestResult<Error> {
     match outcome {
         Err(RpcError::Remote(error)) => Ok(error),
         other => Err(format!("expected a rejection, got {other:?}").into()),
@@ -43,7 +47,7 @@ async fn rejects_node_of_another_cluster() -> TestResult {
     let node = echo_server(options(SERVER)).await?;
     let transport = GrpcTransport::new(options(CLIENT));
     transport.set_cluster(ClusterId(1234));
-    let error = adoption_error(ask(&transport, node.addr(), "?").await)?;
+    let error = expect_remote_error(call_sites(&transport, node.addr(), "?").await)?;
     assert_eq!(error.kind(), ErrorKind::InvalidAuthorization);
     for part in ["node 1 at node-1.example:1", "1234", "node 2 at node-2.example:1", &CLUSTER.to_string()] {
         assert!(error.message().contains(part), "{part} in {error}");
@@ -60,17 +64,17 @@ async fn node_without_cluster_may_only_use_consensus() -> TestResult {
     let node = listen("127.0.0.1:0".parse()?, handlers, options(SERVER)).await?;
     let transport = GrpcTransport::new(options(CLIENT));
     let address = node.addr().to_string();
-    let consensus_alone = async || -> TestResult {
+    let check_only_consensus_is_served = async || -> TestResult {
         assert_eq!(transport.call(&address, Service::Consensus, "join".into(), TEST_TIMEOUT).await?, "join");
-        let error = adoption_error(ask(&transport, &address, "?").await)?;
+        let error = expect_remote_error(call_sites(&transport, &address, "?").await)?;
         assert_eq!(error.kind(), ErrorKind::CannotConnectNow, "{error}");
         Ok(())
     };
-    consensus_alone().await?;
+    check_only_consensus_is_served().await?;
     node.set_cluster(CLUSTER);
-    consensus_alone().await?;
+    check_only_consensus_is_served().await?;
     transport.set_cluster(CLUSTER);
-    assert_eq!(ask(&transport, &address, "!").await?, "!");
+    assert_eq!(call_sites(&transport, &address, "!").await?, "!");
     Ok(())
 }
 
@@ -78,9 +82,10 @@ async fn node_without_cluster_may_only_use_consensus() -> TestResult {
 async fn rejects_incompatible_protocol_versions() -> TestResult {
     let with_versions = |node, oldest, newest| Options { versions: Versions { oldest, newest }, ..options(node) };
     let node = echo_server(with_versions(SERVER, 3, 5)).await?;
-    assert_eq!(ask(&client(with_versions(CLIENT, 5, 9)), node.addr(), "!").await?, "!");
+    assert_eq!(call_sites(&client(with_versions(CLIENT, 5, 9)), node.addr(), "!").await?, "!");
     for (oldest, newest) in [(1, 2), (6, 9)] {
-        let error = adoption_error(ask(&client(with_versions(CLIENT, oldest, newest)), node.addr(), "?").await)?;
+        let error =
+            expect_remote_error(call_sites(&client(with_versions(CLIENT, oldest, newest)), node.addr(), "?").await)?;
         assert_eq!(error.kind(), ErrorKind::NotSupported);
         assert!(error.message().contains(&format!("{oldest}-{newest}")) && error.message().contains("3-5"), "{error}");
         assert!(error.hint_text().is_some());
@@ -92,14 +97,15 @@ async fn rejects_incompatible_protocol_versions() -> TestResult {
 async fn detects_corrupted_request_and_response() -> TestResult {
     let node = unary_handler(|_, request| async move {
         assert_eq!(request, "whole", "a corrupted request reached the handler");
-        Ok(FRAGILE_MESSAGE)
+        Ok(CORRUPTIBLE_MESSAGE)
     });
     let node = start_server(node, options(SERVER)).await?;
     let proxy = Proxy::to(node.addr()).await?;
     let transport = client(options(CLIENT));
-    let error = adoption_error(transport.call(&proxy.address, Service::Sites, FRAGILE_MESSAGE, TEST_TIMEOUT).await)?;
+    let error =
+        expect_remote_error(transport.call(&proxy.address, Service::Sites, CORRUPTIBLE_MESSAGE, TEST_TIMEOUT).await)?;
     assert_eq!(error.kind(), ErrorKind::SiteUnavailable);
-    let outcome = ask(&transport, &proxy.address, "whole").await;
+    let outcome = call_sites(&transport, &proxy.address, "whole").await;
     assert!(matches!(outcome, Err(RpcError::NoResponse(_))), "{outcome:?}");
     Ok(())
 }
@@ -110,7 +116,7 @@ async fn detects_corrupted_stream_message() -> TestResult {
         stream.outgoing.send(opening).await?;
         while let Some(message) = stream.incoming.next().await {
             message?;
-            stream.outgoing.send(FRAGILE_MESSAGE).await?;
+            stream.outgoing.send(CORRUPTIBLE_MESSAGE).await?;
         }
         Err(Error::internal("the stream ended without an error"))
     });
@@ -118,7 +124,7 @@ async fn detects_corrupted_stream_message() -> TestResult {
     let proxy = Proxy::to(node.addr()).await?;
     let transport = client(options(CLIENT));
     // Corrupt a message from the client, and then one from the server.
-    for message in [FRAGILE_MESSAGE, Bytes::from_static(b"whole")] {
+    for message in [CORRUPTIBLE_MESSAGE, Bytes::from_static(b"whole")] {
         let mut stream = transport.open_stream(&proxy.address, Service::Sites, "opening".into()).await?;
         let outcome = within_timeout("opening message", stream.incoming.next()).await?;
         assert!(matches!(&outcome, Some(Ok(outcome)) if outcome == "opening"), "{outcome:?}");
@@ -141,18 +147,18 @@ async fn detects_hung_peer() -> TestResult {
             Ok(())
         }
     });
-    let short = |node| Options {
+    let short_timeouts = |node| Options {
         keepalive_timeout: Duration::from_secs(4),
         connect_timeout: Duration::from_secs(2),
         ..options(node)
     };
-    let node = start_server(node, short(SERVER)).await?;
+    let node = start_server(node, short_timeouts(SERVER)).await?;
     let proxy = Proxy::to(node.addr()).await?;
-    let transport = client(short(CLIENT));
+    let transport = client(short_timeouts(CLIENT));
     let mut stream = transport.open_stream(&proxy.address, Service::Sites, "opening".into()).await?;
     assert!(matches!(within_timeout("opening message", stream.incoming.next()).await?, Some(Ok(_))));
     proxy.pause();
-    let outcome = within_timeout("keepalive timeout", ask(&transport, &proxy.address, "?")).await?;
+    let outcome = within_timeout("keepalive timeout", call_sites(&transport, &proxy.address, "?")).await?;
     assert!(matches!(outcome, Err(RpcError::NoResponse(_))), "{outcome:?}");
     // Both ends detect the failure.
     let received = within_timeout("keepalive timeout", stream.incoming.next()).await?;
@@ -160,20 +166,20 @@ async fn detects_hung_peer() -> TestResult {
     let received = within_timeout("keepalive timeout on the server", reports.recv()).await?.flatten();
     assert!(matches!(&received, Some(Err(error)) if error.kind() == ErrorKind::SiteUnavailable), "{received:?}");
     // The kernel still accepts new connections, but their handshake times out.
-    let outcome = ask(&transport, &proxy.address, "?").await;
+    let outcome = call_sites(&transport, &proxy.address, "?").await;
     assert!(matches!(outcome, Err(RpcError::Unreachable(_))), "{outcome:?}");
     Ok(())
 }
 
 #[tokio::test]
 async fn disconnect_signal_closes_connections_of_one_node() -> TestResult {
-    let (ended, mut ends) = mpsc::channel(1);
+    let (end_sender, mut end_receiver) = mpsc::channel(1);
     let node = stream_handler(move |opening, mut stream: RpcStream| {
-        let ended = ended.clone();
+        let end_sender = end_sender.clone();
         async move {
             stream.outgoing.send(opening).await?;
             let last = stream.incoming.next().await;
-            ended.send(last).await.map_err(|_| Error::internal("the test has ended"))
+            end_sender.send(last).await.map_err(|_| Error::internal("the test has ended"))
         }
     });
     let options = options(SERVER);
@@ -186,9 +192,9 @@ async fn disconnect_signal_closes_connections_of_one_node() -> TestResult {
         assert_eq!(within_timeout("response", stream.incoming.next()).await?.ok_or("the stream ended")??, "there");
         // Disconnecting another node has no effect.
         disconnect_signal.disconnect(SERVER);
-        assert!(tokio::time::timeout(Duration::from_millis(100), ends.recv()).await.is_err());
+        assert!(tokio::time::timeout(Duration::from_millis(100), end_receiver.recv()).await.is_err());
         disconnect_signal.disconnect(CLIENT);
-        let last = within_timeout("end of stream", ends.recv()).await?.ok_or("the handler did not run")?;
+        let last = within_timeout("end of stream", end_receiver.recv()).await?.ok_or("the handler did not run")?;
         assert!(matches!(last, Some(Err(_))), "{last:?}");
     }
     Ok(())
@@ -198,12 +204,12 @@ async fn disconnect_signal_closes_connections_of_one_node() -> TestResult {
 async fn closing_connections_fails_pending_requests() -> TestResult {
     let node = start_server(unary_handler(|_, _| pending()), options(SERVER)).await?;
     let (address, transport) = (node.addr().to_string(), client(options(CLIENT)));
-    let giving_up = async {
+    let fail_requests = async {
         tokio::time::sleep(Duration::from_millis(200)).await;
         transport.fail_pending(&address);
     };
     let (outcome, ()) =
-        tokio::join!(within_timeout("failure of the request", ask(&transport, &address, "?")), giving_up);
+        tokio::join!(within_timeout("failure of the request", call_sites(&transport, &address, "?")), fail_requests);
     assert!(matches!(outcome?, Err(RpcError::NoResponse(_))));
     // Later requests use a new connection.
     let outcome = transport.call(&address, Service::Transactions, Bytes::new(), TEST_TIMEOUT).await;
@@ -215,13 +221,13 @@ async fn closing_connections_fails_pending_requests() -> TestResult {
 async fn reconnects_to_restarted_peer() -> TestResult {
     let node = echo_server(options(SERVER)).await?;
     let (address, transport) = (node.addr(), client(options(CLIENT)));
-    assert_eq!(ask(&transport, address, "1").await?, "1");
+    assert_eq!(call_sites(&transport, address, "1").await?, "1");
     drop(node);
-    let outcome = ask(&transport, address, "?").await;
+    let outcome = call_sites(&transport, address, "?").await;
     assert!(!matches!(outcome, Ok(_) | Err(RpcError::Remote(_))), "{outcome:?}");
-    let again = listen(address, sites(echo()), options(SERVER)).await?;
-    again.set_cluster(CLUSTER);
-    assert_eq!(ask(&transport, address, "2").await?, "2");
+    let restarted = listen(address, sites(echo()), options(SERVER)).await?;
+    restarted.set_cluster(CLUSTER);
+    assert_eq!(call_sites(&transport, address, "2").await?, "2");
     Ok(())
 }
 
@@ -241,17 +247,17 @@ async fn shutdown_completes_pending_requests() -> TestResult {
     let (address, transport) = (node.addr(), client(options(CLIENT)));
     let shutting_down = async {
         started.notified().await;
-        let down = tokio::spawn(node.shutdown());
+        let shutdown_result = tokio::spawn(node.shutdown());
         // Wait until new connections are refused, while the pending request is still running.
-        while !matches!(ask(&client(options(CLIENT)), address, "?").await, Err(RpcError::ConnectionRefused(_))) {
+        while !matches!(call_sites(&client(options(CLIENT)), address, "?").await, Err(RpcError::ConnectionRefused(_))) {
             tokio::task::yield_now().await;
         }
         resume.notify_one();
-        down.await
+        shutdown_result.await
     };
-    let (outcome, down) = tokio::join!(ask(&transport, address, "!"), shutting_down);
+    let (outcome, shutdown_result) = tokio::join!(call_sites(&transport, address, "!"), shutting_down);
     assert_eq!(outcome?, "!");
-    Ok(down?)
+    Ok(shutdown_result?)
 }
 
 #[tokio::test]

@@ -35,10 +35,10 @@ pub const CLUSTER: ClusterId = ClusterId(7);
 /// A network with one client node and the servers that it calls.
 pub struct Fixture {
     pub transport: Arc<dyn Transport>,
-    kind: Kind,
+    kind: NetworkKind,
 }
 
-enum Kind {
+enum NetworkKind {
     Memory(Network),
     /// The direct link is cut, so traffic goes through a relay.
     Detour(Network, Detours),
@@ -51,50 +51,50 @@ enum Kind {
 impl Fixture {
     pub fn memory() -> Fixture {
         let network = Network::default();
-        Fixture { transport: network.transport(CLIENT, "asking"), kind: Kind::Memory(network) }
+        Fixture { transport: network.transport(CLIENT, "asking"), kind: NetworkKind::Memory(network) }
     }
 
     /// Creates a network in which the client reaches the server only through a third node.
     pub async fn detour() -> TestResult<Fixture> {
         let network = Network::default();
-        let detours = Detours::around(network.transport(CLIENT, "asking"));
-        let between = Detours::around(network.transport(RELAY, "between"));
-        network.listen("between", with_relay(&between, heartbeats()));
+        let detours = Detours::new(network.transport(CLIENT, "asking"));
+        let relay = Detours::new(network.transport(RELAY, "between"));
+        network.listen("between", with_relay(&relay, heartbeats()));
         detours.call("between", Service::Membership, Bytes::new(), TEST_TIMEOUT).await?;
         network.cut("asking", "answering");
-        Ok(Fixture { transport: Arc::new(detours.clone()), kind: Kind::Detour(network, detours) })
+        Ok(Fixture { transport: Arc::new(detours.clone()), kind: NetworkKind::Detour(network, detours) })
     }
 
     pub fn grpc() -> Fixture {
-        Self::over(options(CLIENT), options(SERVER))
+        Self::with_grpc_options(options(CLIENT), options(SERVER))
     }
 
     pub fn tls() -> TestResult<Fixture> {
         let authority = Authority::new(HOUR)?;
-        let with = |node| Ok::<_, Error>(Options { tls: Some(tls(&authority, node)?), ..options(node) });
-        Ok(Self::over(with(CLIENT)?, with(SERVER)?))
+        let tls_options = |node| Ok::<_, Error>(Options { tls: Some(tls(&authority, node)?), ..options(node) });
+        Ok(Self::with_grpc_options(tls_options(CLIENT)?, tls_options(SERVER)?))
     }
 
-    fn over(client_options: Options, server_options: Options) -> Fixture {
+    fn with_grpc_options(client_options: Options, server_options: Options) -> Fixture {
         let transport = GrpcTransport::new(client_options);
         transport.set_cluster(CLUSTER);
-        Fixture { transport: Arc::new(transport), kind: Kind::Grpc { nodes: Mutex::default(), server_options } }
+        Fixture { transport: Arc::new(transport), kind: NetworkKind::Grpc { nodes: Mutex::default(), server_options } }
     }
 
     /// Starts a server for [`Service::Sites`] and returns its address.
     pub async fn listen(&self, handler: impl RpcHandler + 'static) -> TestResult<String> {
         match &self.kind {
-            Kind::Memory(network) => {
+            NetworkKind::Memory(network) => {
                 network.listen("answering", sites(handler));
                 Ok("answering".to_owned())
             }
-            Kind::Detour(network, detours) => {
-                let own = Detours::around(network.transport(SERVER, "answering"));
-                network.listen("answering", with_relay(&own, sites(handler)));
+            NetworkKind::Detour(network, detours) => {
+                let server_detours = Detours::new(network.transport(SERVER, "answering"));
+                network.listen("answering", with_relay(&server_detours, sites(handler)));
                 wait_for_detour(detours, "answering").await?;
                 Ok("answering".to_owned())
             }
-            Kind::Grpc { nodes, server_options } => {
+            NetworkKind::Grpc { nodes, server_options } => {
                 let node = start_server(handler, server_options.clone()).await?;
                 let address = node.addr().to_string();
                 nodes.lock().unwrap_or_else(PoisonError::into_inner).insert(address.clone(), node);
@@ -106,20 +106,24 @@ impl Fixture {
     /// Simulates the death of the process at an address.
     pub fn kill(&self, address: &str) {
         match &self.kind {
-            Kind::Memory(network) | Kind::Detour(network, _) => network.kill(address),
-            Kind::Grpc { nodes, .. } => drop(nodes.lock().unwrap_or_else(PoisonError::into_inner).remove(address)),
+            NetworkKind::Memory(network) | NetworkKind::Detour(network, _) => network.kill(address),
+            NetworkKind::Grpc { nodes, .. } => {
+                drop(nodes.lock().unwrap_or_else(PoisonError::into_inner).remove(address))
+            }
         }
     }
 
     /// Returns an address on which no process is listening.
     pub async fn unused_address(&self) -> TestResult<String> {
         match &self.kind {
-            Kind::Memory(_) | Kind::Detour(..) => Ok("nobody".to_owned()),
-            Kind::Grpc { .. } => Ok(tokio::net::TcpListener::bind("127.0.0.1:0").await?.local_addr()?.to_string()),
+            NetworkKind::Memory(_) | NetworkKind::Detour(..) => Ok("nobody".to_owned()),
+            NetworkKind::Grpc { .. } => {
+                Ok(tokio::net::TcpListener::bind("127.0.0.1:0").await?.local_addr()?.to_string())
+            }
         }
     }
 
-    pub async fn ask(
+    pub async fn call(
         &self,
         address: &str,
         request: impl Into<Bytes>,
@@ -127,7 +131,7 @@ impl Fixture {
         self.transport.call(address, Service::Sites, request.into(), TEST_TIMEOUT).await
     }
 
-    pub async fn converse(&self, address: &str, opening: &'static str) -> TestResult<RpcStream> {
+    pub async fn open_stream(&self, address: &str, opening: &'static str) -> TestResult<RpcStream> {
         Ok(self.transport.open_stream(address, Service::Sites, Bytes::from_static(opening.as_bytes())).await?)
     }
 }
@@ -155,8 +159,8 @@ pub fn sites(handler: impl RpcHandler + 'static) -> RpcHandlers {
 }
 
 /// Adds the relay service to a node's handlers.
-pub fn with_relay(detours: &Detours, own: RpcHandlers) -> RpcHandlers {
-    own.clone().with(Service::Detours, detours.handler(own, |_| {}))
+pub fn with_relay(detours: &Detours, handlers: RpcHandlers) -> RpcHandlers {
+    handlers.clone().with(Service::Detours, detours.handler(handlers, |_| {}))
 }
 
 /// Returns handlers that accept heartbeats.
@@ -166,13 +170,13 @@ pub fn heartbeats() -> RpcHandlers {
 
 /// Sends requests to a node until a detour to it exists.
 pub async fn wait_for_detour(detours: &Detours, address: &str) -> TestResult {
-    let asking = async {
+    let probing = async {
         while detours.relay_for(address).is_none() {
             let _ = detours.call(address, Service::Membership, Bytes::new(), TEST_TIMEOUT).await;
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    within_timeout("detour", asking).await
+    within_timeout("detour", probing).await
 }
 
 type UnaryFn = Box<dyn Fn(NodeId, Bytes) -> BoxFuture<'static, Result<Bytes>> + Send + Sync>;
@@ -185,15 +189,15 @@ pub struct UnaryHandler(UnaryFn);
 pub struct StreamHandler(StreamFn);
 
 pub fn unary_handler<F: Future<Output = Result<Bytes>> + Send + 'static>(
-    answer: impl Fn(NodeId, Bytes) -> F + Send + Sync + 'static,
+    handle: impl Fn(NodeId, Bytes) -> F + Send + Sync + 'static,
 ) -> UnaryHandler {
-    UnaryHandler(Box::new(move |from, request| Box::pin(answer(from, request))))
+    UnaryHandler(Box::new(move |from, request| Box::pin(handle(from, request))))
 }
 
 pub fn stream_handler<F: Future<Output = Result<()>> + Send + 'static>(
-    hold: impl Fn(Bytes, RpcStream) -> F + Send + Sync + 'static,
+    handle: impl Fn(Bytes, RpcStream) -> F + Send + Sync + 'static,
 ) -> StreamHandler {
-    StreamHandler(Box::new(move |opening, stream| Box::pin(hold(opening, stream))))
+    StreamHandler(Box::new(move |opening, stream| Box::pin(handle(opening, stream))))
 }
 
 /// Returns a handler that echoes each request.
@@ -220,8 +224,8 @@ impl RpcHandler for StreamHandler {
 }
 
 /// Waits for an expected event, and fails after [`TEST_TIMEOUT`].
-pub async fn within_timeout<T>(what: &str, event: impl Future<Output = T>) -> TestResult<T> {
+pub async fn within_timeout<T>(description: &str, event: impl Future<Output = T>) -> TestResult<T> {
     tokio::time::timeout(TEST_TIMEOUT, event)
         .await
-        .map_err(|_| format!("{what}: timed out after {TEST_TIMEOUT:?}").into())
+        .map_err(|_| format!("{description}: timed out after {TEST_TIMEOUT:?}").into())
 }

@@ -11,17 +11,17 @@ use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejects_request_addressed_to_another_member() -> TestResult {
-    let listening = listen("127.0.0.1:0".parse()?, RpcHandlers::default(), Options::new(NodeId(1), "one:7433")).await?;
-    let (alias, other_member) = (listening.addr().to_string(), format!("localhost:{}", listening.addr().port()));
-    listening.reject_requests_for(|address| address.starts_with("localhost:"));
+    let server = listen("127.0.0.1:0".parse()?, RpcHandlers::default(), Options::new(NodeId(1), "one:7433")).await?;
+    let (alias, other_member) = (server.addr().to_string(), format!("localhost:{}", server.addr().port()));
+    server.reject_requests_for(|address| address.starts_with("localhost:"));
     let transport = GrpcTransport::new(Options::new(NodeId(3), "three:7433"));
-    let within = Duration::from_secs(20);
+    let timeout = Duration::from_secs(20);
 
-    let rejected = transport.call(&other_member, Service::Consensus, Bytes::from_static(b"?"), within).await;
+    let rejected = transport.call(&other_member, Service::Consensus, Bytes::from_static(b"?"), timeout).await;
     assert!(matches!(&rejected, Err(RpcError::Unreachable(e)) if e.message().contains("another node")), "{rejected:?}");
     // A request to an address that names no other member is accepted. It then fails with a remote error, because the
     // node has no handlers.
-    let served = transport.call(&alias, Service::Consensus, Bytes::from_static(b"?"), within).await;
+    let served = transport.call(&alias, Service::Consensus, Bytes::from_static(b"?"), timeout).await;
     assert!(matches!(served, Err(RpcError::Remote(_))), "{served:?}");
     Ok(())
 }

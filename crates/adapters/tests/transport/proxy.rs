@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// The byte sequence in which the proxy flips one bit, wherever it appears.
-pub const FRAGILE: &[u8] = b"fragile";
+pub const CORRUPTION_TRIGGER: &[u8] = b"fragile";
 
 /// A proxy for one target address.
 pub struct Proxy {
@@ -24,10 +24,10 @@ impl Proxy {
         let address = listener.local_addr()?.to_string();
         let (paused, paused_receiver) = watch::channel(false);
         let task = tokio::spawn(async move {
-            while let (Ok((here, _)), Ok(there)) = (listener.accept().await, TcpStream::connect(target).await) {
-                let ((from, back), (from_there, to)) = (here.into_split(), there.into_split());
-                tokio::spawn(forward(from, to, paused_receiver.clone()));
-                tokio::spawn(forward(from_there, back, paused_receiver.clone()));
+            while let (Ok((client, _)), Ok(server)) = (listener.accept().await, TcpStream::connect(target).await) {
+                let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+                tokio::spawn(forward(from_client, to_server, paused_receiver.clone()));
+                tokio::spawn(forward(from_server, to_client, paused_receiver.clone()));
             }
         });
         Ok(Proxy { address, paused, task })
@@ -52,11 +52,11 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut paused: wa
         if paused.wait_for(|paused| !paused).await.is_err() {
             return;
         }
-        let carried = &mut buffer[..length];
-        if let Some(at) = carried.windows(FRAGILE.len()).position(|bytes| bytes == FRAGILE) {
-            carried[at] ^= 1;
+        let chunk = &mut buffer[..length];
+        if let Some(offset) = chunk.windows(CORRUPTION_TRIGGER.len()).position(|bytes| bytes == CORRUPTION_TRIGGER) {
+            chunk[offset] ^= 1;
         }
-        if to.write_all(carried).await.is_err() {
+        if to.write_all(chunk).await.is_err() {
             return;
         }
     }

@@ -47,9 +47,9 @@ async fn echo(opening: Bytes, mut stream: RpcStream) -> Result<(), Error> {
     Ok(())
 }
 
-pub async fn order(world: &Fixture) -> TestResult {
-    let node = world.listen(stream_handler(echo)).await?;
-    let RpcStream { outgoing, mut incoming } = world.converse(&node, "opening").await?;
+pub async fn order(fixture: &Fixture) -> TestResult {
+    let node = fixture.listen(stream_handler(echo)).await?;
+    let RpcStream { outgoing, mut incoming } = fixture.open_stream(&node, "opening").await?;
     let sending = tokio::spawn(async move {
         for number in 0..2000 {
             outgoing.send(message(number)).await?;
@@ -61,12 +61,12 @@ pub async fn order(world: &Fixture) -> TestResult {
         assert_eq!(next(&mut incoming).await?, message(number));
     }
     sending.await??;
-    let (more, error) = drain(&mut incoming).await?;
-    assert!(more.is_empty() && error.is_none(), "{more:?} {error:?}");
+    let (remaining, error) = drain(&mut incoming).await?;
+    assert!(remaining.is_empty() && error.is_none(), "{remaining:?} {error:?}");
     Ok(())
 }
 
-pub async fn half_closed(world: &Fixture) -> TestResult {
+pub async fn half_closed(fixture: &Fixture) -> TestResult {
     let node = stream_handler(|_, mut stream| async move {
         let mut received = 0;
         while let Some(message) = stream.incoming.next().await {
@@ -77,8 +77,8 @@ pub async fn half_closed(world: &Fixture) -> TestResult {
         }
         Ok(())
     });
-    let node = world.listen(node).await?;
-    let RpcStream { outgoing, mut incoming } = world.converse(&node, "").await?;
+    let node = fixture.listen(node).await?;
+    let RpcStream { outgoing, mut incoming } = fixture.open_stream(&node, "").await?;
     for _ in 0..100 {
         outgoing.send("four".into()).await?;
     }
@@ -89,10 +89,10 @@ pub async fn half_closed(world: &Fixture) -> TestResult {
     Ok(())
 }
 
-pub async fn ended_by_the_handler(world: &Fixture) -> TestResult {
+pub async fn ended_by_the_handler(fixture: &Fixture) -> TestResult {
     let node =
-        world.listen(stream_handler(|opening, stream| async move { stream.outgoing.send(opening).await })).await?;
-    let mut stream = world.converse(&node, "all").await?;
+        fixture.listen(stream_handler(|opening, stream| async move { stream.outgoing.send(opening).await })).await?;
+    let mut stream = fixture.open_stream(&node, "all").await?;
     let (responses, error) = drain(&mut stream.incoming).await?;
     assert!(error.is_none(), "{error:?}");
     assert_eq!(responses, ["all"]);
@@ -101,7 +101,7 @@ pub async fn ended_by_the_handler(world: &Fixture) -> TestResult {
     Ok(())
 }
 
-pub async fn errors_are_preserved(world: &Fixture) -> TestResult {
+pub async fn errors_are_preserved(fixture: &Fixture) -> TestResult {
     let error = || Error::new(ErrorKind::Deadlock, "no way").detail("d").hint("h");
     // The handler sends back the error with which the client ended the stream.
     let node = stream_handler(|opening, mut stream| async move {
@@ -109,8 +109,8 @@ pub async fn errors_are_preserved(world: &Fixture) -> TestResult {
         let received = stream.incoming.next().await;
         received.unwrap_or_else(|| Err(Error::internal("the stream ended without the expected error"))).map(drop)
     });
-    let node = world.listen(node).await?;
-    let mut stream = world.converse(&node, "before").await?;
+    let node = fixture.listen(node).await?;
+    let mut stream = fixture.open_stream(&node, "before").await?;
     stream.outgoing.fail(error()).await?;
     let (responses, returned) = drain(&mut stream.incoming).await?;
     assert_eq!(responses, ["before"]);
@@ -118,15 +118,15 @@ pub async fn errors_are_preserved(world: &Fixture) -> TestResult {
     Ok(())
 }
 
-pub async fn panics(world: &Fixture) -> TestResult {
-    let node = world.listen(stream_handler(|_, _| async { panic!("deliberate panic in a test") })).await?;
-    let (_, error) = drain(&mut world.converse(&node, "").await?.incoming).await?;
+pub async fn panics(fixture: &Fixture) -> TestResult {
+    let node = fixture.listen(stream_handler(|_, _| async { panic!("deliberate panic in a test") })).await?;
+    let (_, error) = drain(&mut fixture.open_stream(&node, "").await?.incoming).await?;
     assert_eq!(error.ok_or("the stream ended without an error")?.kind(), ErrorKind::Internal);
     Ok(())
 }
 
 /// Starts a handler that reports each message, the end of its input, and the closing of its output.
-async fn reporting(world: &Fixture) -> TestResult<(String, mpsc::UnboundedReceiver<String>)> {
+async fn start_reporting_handler(fixture: &Fixture) -> TestResult<(String, mpsc::UnboundedReceiver<String>)> {
     let (report, reports) = mpsc::unbounded_channel();
     let node = stream_handler(move |_, mut stream| {
         let report = report.clone();
@@ -140,43 +140,43 @@ async fn reporting(world: &Fixture) -> TestResult<(String, mpsc::UnboundedReceiv
             Ok(())
         }
     });
-    Ok((world.listen(node).await?, reports))
+    Ok((fixture.listen(node).await?, reports))
 }
 
-async fn reported(reports: &mut mpsc::UnboundedReceiver<String>, expected: &str) -> TestResult {
+async fn expect_report(reports: &mut mpsc::UnboundedReceiver<String>, expected: &str) -> TestResult {
     assert_eq!(within_timeout(expected, reports.recv()).await?.as_deref(), Some(expected));
     Ok(())
 }
 
-pub async fn dropped(world: &Fixture) -> TestResult {
-    let (node, mut reports) = reporting(world).await?;
-    let stream = world.converse(&node, "").await?;
+pub async fn dropped(fixture: &Fixture) -> TestResult {
+    let (node, mut reports) = start_reporting_handler(fixture).await?;
+    let stream = fixture.open_stream(&node, "").await?;
     for number in 0..100 {
         stream.outgoing.send(message(number)).await?;
     }
     drop(stream);
     for number in 0..100 {
-        reported(&mut reports, &number.to_string()).await?;
+        expect_report(&mut reports, &number.to_string()).await?;
     }
-    reported(&mut reports, "end").await?;
-    reported(&mut reports, "closed").await
+    expect_report(&mut reports, "end").await?;
+    expect_report(&mut reports, "closed").await
 }
 
-pub async fn one_way(world: &Fixture) -> TestResult {
-    let (node, mut reports) = reporting(world).await?;
-    let RpcStream { outgoing, incoming } = world.converse(&node, "").await?;
+pub async fn one_way(fixture: &Fixture) -> TestResult {
+    let (node, mut reports) = start_reporting_handler(fixture).await?;
+    let RpcStream { outgoing, incoming } = fixture.open_stream(&node, "").await?;
     drop(incoming);
     for number in 0..100 {
         outgoing.send(message(number)).await?;
-        reported(&mut reports, &number.to_string()).await?;
+        expect_report(&mut reports, &number.to_string()).await?;
     }
     drop(outgoing);
-    reported(&mut reports, "end").await?;
-    reported(&mut reports, "closed").await
+    expect_report(&mut reports, "end").await?;
+    expect_report(&mut reports, "closed").await
 }
 
 /// Checks that a handler that only sends, as for a scan, detects that the client has dropped the stream.
-pub async fn send_only_handler_notices_drop(world: &Fixture) -> TestResult {
+pub async fn send_only_handler_notices_drop(fixture: &Fixture) -> TestResult {
     let (report, mut reports) = mpsc::unbounded_channel();
     let node = stream_handler(move |_, stream| {
         let report = report.clone();
@@ -187,18 +187,18 @@ pub async fn send_only_handler_notices_drop(world: &Fixture) -> TestResult {
             Ok(())
         }
     });
-    let node = world.listen(node).await?;
-    let mut stream = world.converse(&node, "").await?;
+    let node = fixture.listen(node).await?;
+    let mut stream = fixture.open_stream(&node, "").await?;
     for _ in 0..10 {
         next(&mut stream.incoming).await?;
     }
     drop(stream);
-    reported(&mut reports, "closed").await
+    expect_report(&mut reports, "closed").await
 }
 
-pub async fn large_messages(world: &Fixture) -> TestResult {
-    let node = world.listen(stream_handler(echo)).await?;
-    let mut stream = world.converse(&node, "").await?;
+pub async fn large_messages(fixture: &Fixture) -> TestResult {
+    let node = fixture.listen(stream_handler(echo)).await?;
+    let mut stream = fixture.open_stream(&node, "").await?;
     let rejected = stream.outgoing.send(vec![0; MAX_MESSAGE_BYTES + 1].into()).await;
     assert!(matches!(&rejected, Err(error) if error.kind() == ErrorKind::ProgramLimit), "{rejected:?}");
     let large = Bytes::from(vec![7; MAX_MESSAGE_BYTES]);
@@ -209,7 +209,7 @@ pub async fn large_messages(world: &Fixture) -> TestResult {
 }
 
 /// Checks that unread streams block their own senders but not other streams on the same connection.
-pub async fn slow_readers(world: &Fixture) -> TestResult {
+pub async fn slow_readers(fixture: &Fixture) -> TestResult {
     const MESSAGES: usize = 200;
     const LENGTH: usize = 64 << 10;
     let sent = Arc::new(AtomicUsize::new(0));
@@ -227,34 +227,34 @@ pub async fn slow_readers(world: &Fixture) -> TestResult {
             Ok(())
         }
     });
-    let node = world.listen(node).await?;
-    let mut slow = try_join_all((0..40).map(|_| world.converse(&node, "much"))).await?;
+    let node = fixture.listen(node).await?;
+    let mut slow = try_join_all((0..40).map(|_| fixture.open_stream(&node, "much"))).await?;
     for number in 0..200 {
-        let mut other = world.converse(&node, "quick").await?;
+        let mut other = fixture.open_stream(&node, "quick").await?;
         other.outgoing.send(message(number)).await?;
         assert_eq!(next(&mut other.incoming).await?, "quick");
         assert_eq!(next(&mut other.incoming).await?, message(number));
     }
     assert!(sent.load(Ordering::Relaxed) < slow.len() * MESSAGES / 2, "the senders were not throttled");
     // The messages that were held back by flow control all arrive.
-    let mut one = slow.swap_remove(0);
+    let mut stream = slow.swap_remove(0);
     drop(slow);
     for number in 0..MESSAGES {
-        assert!(next(&mut one.incoming).await? == vec![number as u8; LENGTH], "{number}");
+        assert!(next(&mut stream.incoming).await? == vec![number as u8; LENGTH], "{number}");
     }
     Ok(())
 }
 
-pub async fn many_at_once(world: &Fixture) -> TestResult {
-    let node = world.listen(stream_handler(echo)).await?;
+pub async fn many_at_once(fixture: &Fixture) -> TestResult {
+    let node = fixture.listen(stream_handler(echo)).await?;
     let exchange = |number: usize| {
         let node = &node;
         async move {
-            let mut stream = world.converse(node, "opening").await?;
+            let mut stream = fixture.open_stream(node, "opening").await?;
             assert_eq!(next(&mut stream.incoming).await?, "opening");
-            for more in 0..10 {
-                stream.outgoing.send(message(number + more)).await?;
-                assert_eq!(next(&mut stream.incoming).await?, message(number + more));
+            for offset in 0..10 {
+                stream.outgoing.send(message(number + offset)).await?;
+                assert_eq!(next(&mut stream.incoming).await?, message(number + offset));
             }
             TestResult::Ok(())
         }
@@ -262,15 +262,15 @@ pub async fn many_at_once(world: &Fixture) -> TestResult {
     join_all((0..300).map(exchange)).await.into_iter().collect()
 }
 
-pub async fn killed(world: &Fixture) -> TestResult {
+pub async fn killed(fixture: &Fixture) -> TestResult {
     let node = stream_handler(|opening, stream| async move {
         stream.outgoing.send(opening).await?;
         pending().await
     });
-    let node = world.listen(node).await?;
-    let mut stream = world.converse(&node, "there").await?;
+    let node = fixture.listen(node).await?;
+    let mut stream = fixture.open_stream(&node, "there").await?;
     assert_eq!(next(&mut stream.incoming).await?, "there");
-    world.kill(&node);
+    fixture.kill(&node);
     let (_, error) = drain(&mut stream.incoming).await?;
     assert_eq!(error.ok_or("the stream ended without an error")?.kind(), ErrorKind::SiteUnavailable);
     within_timeout("closed", stream.outgoing.closed()).await

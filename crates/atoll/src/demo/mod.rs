@@ -91,7 +91,7 @@ enum DemoError {
     #[error(transparent)]
     Node(#[from] NodeError),
     #[error("{action}: {source}")]
-    Statement { doing: String, source: ClientError },
+    Statement { action: String, source: ClientError },
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error("could not load {table}: {source}")]
@@ -145,8 +145,11 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
     }
     let config = ServeConfig {
         data,
-        sql_addr: args.sql_addr.unwrap_or_else(|| free_or_any("PostgreSQL clients", defaults.sql_addr)),
-        http_addr: args.http_addr.unwrap_or_else(|| free_or_any("HTTP clients", defaults.http_addr.first())).into(),
+        sql_addr: args.sql_addr.unwrap_or_else(|| preferred_or_any_port("PostgreSQL clients", defaults.sql_addr)),
+        http_addr: args
+            .http_addr
+            .unwrap_or_else(|| preferred_or_any_port("HTTP clients", defaults.http_addr.first()))
+            .into(),
         log: LogConfig { level, ..LogConfig::default() },
         ..defaults
     };
@@ -161,22 +164,22 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
         }
         server = DemoServer::start(&args, config) => server?,
     };
-    let shown = tokio::select! {
+    let result = tokio::select! {
         biased;
         signal = signals.next() => {
             term::eprint_line(format_args!("{signal}: stopping"));
             server.stop(&mut signals).await;
             return Ok(());
         }
-        shown = load_and_query(&args, &placement, server.sql_addr()) => shown,
+        result = load_and_query(&args, &placement, server.sql_addr()) => result,
     };
-    if let (Ok(survives_node_loss), false) = (&shown, args.exit) {
+    if let (Ok(survives_node_loss), false) = (&result, args.exit) {
         print_connection_info(&args, &placement, &server, *survives_node_loss)?;
         signals.next().await;
         term::eprint_line("stopping");
     }
     server.stop(&mut signals).await;
-    shown.map(|_| ())
+    result.map(|_| ())
 }
 
 /// The server or cluster that the demo runs on.
@@ -220,14 +223,14 @@ impl DemoServer {
 }
 
 /// Returns `preferred` if it is free. Otherwise prints a message and returns port 0 on the same host.
-fn free_or_any(clients: &str, wanted: SocketAddr) -> SocketAddr {
-    match TcpListener::bind(wanted) {
-        Ok(_) => wanted,
+fn preferred_or_any_port(clients: &str, preferred: SocketAddr) -> SocketAddr {
+    match TcpListener::bind(preferred) {
+        Ok(_) => preferred,
         Err(error) => {
             term::eprint_line(format_args!(
-                "could not bind {wanted} ({error}); {clients} will use another port, shown below"
+                "could not bind {preferred} ({error}); {clients} will use another port, shown below"
             ));
-            SocketAddr::new(wanted.ip(), 0)
+            SocketAddr::new(preferred.ip(), 0)
         }
     }
 }
@@ -253,7 +256,7 @@ async fn is_loaded(args: &DemoArgs, placement: &Placement, client: &mut Client) 
         return Ok(false);
     }
     for (site, sql) in placement.redirect_statements() {
-        let fail = |source| DemoError::Statement { doing: format!("ALTER SITE {site}"), source };
+        let fail = |source| DemoError::Statement { action: format!("ALTER SITE {site}"), source };
         client.query(&sql).await.map_err(fail)?;
     }
     // The monthly ranks are loaded last. They are a materialized view, or a table in data from earlier versions.
@@ -269,7 +272,7 @@ async fn is_loaded(args: &DemoArgs, placement: &Placement, client: &mut Client) 
 }
 
 async fn load(args: &DemoArgs, placement: &Placement, target: &Target, client: &mut Client) -> Result<(), DemoError> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let scale = Scale::of(args.scale);
     term::eprint_line(
         "Creating the sites beijing and hongkong in addition to main, and the tables of a news platform.",
@@ -283,16 +286,16 @@ async fn load(args: &DemoArgs, placement: &Placement, target: &Target, client: &
     }
     for (title, sql) in statements(SCHEMA) {
         // Compute the label before the URL is inserted, because that may contain a password.
-        let doing = match placement::created_site_name(&sql) {
+        let action = match placement::created_site_name(&sql) {
             Some(site) => format!("CREATE SITE {site}"),
             None if title.is_empty() => sql.lines().next().unwrap_or_default().to_owned(),
             None => title,
         };
         let sql = placement.apply(sql);
-        let made =
+        let rewritten =
             second.as_ref().map_or_else(|| vec![sql.clone()], |second| replicas::with_second_replica(&sql, second));
-        for sql in made {
-            let fail = |source| DemoError::Statement { doing: doing.clone(), source };
+        for sql in rewritten {
+            let fail = |source| DemoError::Statement { action: action.clone(), source };
             client.query(&sql).await.map_err(fail)?;
         }
     }
@@ -308,7 +311,7 @@ async fn load(args: &DemoArgs, placement: &Placement, target: &Target, client: &
         for sql in
             second.as_ref().map_or_else(|| vec![sql.clone()], |second| replicas::with_second_replica(&sql, second))
         {
-            let fail = |source| DemoError::Statement { doing: label.to_owned(), source };
+            let fail = |source| DemoError::Statement { action: label.to_owned(), source };
             rows = client.query(&sql).await.map_err(fail)?.affected();
         }
         match rows {
@@ -316,7 +319,7 @@ async fn load(args: &DemoArgs, placement: &Placement, target: &Target, client: &
             rows => report(label, &rows_in(rows, start.elapsed())),
         }
     }
-    report("total", &format!("{:.1} s", began.elapsed().as_secs_f64()));
+    report("total", &format!("{:.1} s", started_at.elapsed().as_secs_f64()));
     Ok(())
 }
 
@@ -384,14 +387,14 @@ async fn run_queries(client: &mut Client) -> Result<(), DemoError> {
     let style = Style { format: Format::Aligned, expanded: false, tuples_only: false, null: String::new() };
     let mut out = io::stdout().lock();
     for (title, sql) in statements(QUERIES) {
-        let fail = |source| DemoError::Statement { doing: title.clone(), source };
+        let fail = |source| DemoError::Statement { action: title.clone(), source };
         writeln!(out, "\n{}", term::bold(&title, colour))?;
         for line in sql.lines() {
             writeln!(out, "  {line}")?;
         }
         writeln!(out)?;
-        let (result, first) = timed(client, &sql).await.map_err(fail)?;
-        let (_, again) = timed(client, &sql).await.map_err(fail)?;
+        let (result, first_ms) = timed(client, &sql).await.map_err(fail)?;
+        let (_, second_ms) = timed(client, &sql).await.map_err(fail)?;
         let mut printer = Printer::begin(&style, result.columns.clone(), &mut out)?;
         for row in result.rows.iter().take(SHOWN_ROWS) {
             printer.row(row, &mut out)?;
@@ -400,7 +403,7 @@ async fn run_queries(client: &mut Client) -> Result<(), DemoError> {
         writeln!(
             out,
             "{:.1} ms, {:.1} ms on the second run. The plan shows the work sent to each site:",
-            first, again
+            first_ms, second_ms
         )?;
         let plan = client.query(&format!("EXPLAIN {sql}")).await.map_err(fail)?;
         for line in plan.rows.iter().filter_map(|r| r.get(0)) {
@@ -435,8 +438,8 @@ fn print_connection_info(
     )?;
     writeln!(out, "Or open the console in a browser:\n  http://{http}/console")?;
     if let DemoServer::Cluster(nodes) = server {
-        let also = if survives_node_loss { ", even after one of them has failed" } else { "" };
-        writeln!(out, "You can connect to any node{also}:")?;
+        let suffix = if survives_node_loss { ", even after one of them has failed" } else { "" };
+        writeln!(out, "You can connect to any node{suffix}:")?;
         for node in nodes.all() {
             writeln!(
                 out,
@@ -463,7 +466,7 @@ fn site_names() -> Vec<String> {
 
 /// Splits a script into statements, each with the comment lines that precede it.
 fn statements(script: &str) -> Vec<(String, String)> {
-    let (mut splitter, mut title, mut found) = (Splitter::default(), String::new(), Vec::new());
+    let (mut splitter, mut title, mut parsed) = (Splitter::default(), String::new(), Vec::new());
     for line in script.lines() {
         if splitter.is_empty() && line.trim().is_empty() {
             title.clear();
@@ -476,11 +479,11 @@ fn statements(script: &str) -> Vec<(String, String)> {
         for piece in splitter.push(line) {
             if let Piece::Statement(sql, _) = piece {
                 let sql = sql.trim_end_matches(';').to_owned();
-                found.push((std::mem::take(&mut title), sql));
+                parsed.push((std::mem::take(&mut title), sql));
             }
         }
     }
-    found
+    parsed
 }
 
 #[cfg(test)]
@@ -489,8 +492,11 @@ mod tests {
 
     #[test]
     fn splits_scripts_into_titled_statements() {
-        let found = statements("-- Head\n\n-- One\n-- two\nSELECT 1\n-- inside\n;\nSELECT 2;\n");
-        assert_eq!(found, [("One two".into(), "SELECT 1\n-- inside\n".into()), (String::new(), "SELECT 2".to_owned())]);
+        let parsed = statements("-- Head\n\n-- One\n-- two\nSELECT 1\n-- inside\n;\nSELECT 2;\n");
+        assert_eq!(
+            parsed,
+            [("One two".into(), "SELECT 1\n-- inside\n".into()), (String::new(), "SELECT 2".to_owned())]
+        );
     }
 
     #[test]

@@ -71,26 +71,26 @@ impl Node {
         config: &ServeConfig,
         memory: ByteSize,
         cluster: SocketAddr,
-        first: Option<SocketAddr>,
+        founder_address: Option<SocketAddr>,
     ) -> Result<Node, NodeError> {
-        let failed = |source| NodeError::Process { id, source };
+        let process_error = |source| NodeError::Process { id, source };
         let (sql, http) = if id == 1 {
             (with_concrete_port(config.sql_addr)?, with_concrete_port(config.http_addr.first())?)
         } else {
             (free_address()?, free_address()?)
         };
-        let mut command = Command::new(std::env::current_exe().map_err(failed)?);
+        let mut command = Command::new(std::env::current_exe().map_err(process_error)?);
         command.env_remove(atoll_server::systemd::NOTIFY_SOCKET);
         command.arg("serve").arg("--node-id").arg(id.to_string());
-        command.arg("--data").arg(data(&config.data, id));
+        command.arg("--data").arg(data_dir(&config.data, id));
         command.arg("--cluster-addr").arg(cluster.to_string());
         command.arg("--sql-addr").arg(sql.to_string()).arg("--http-addr").arg(http.to_string());
         command.arg("--log-level").arg(&config.log.level);
         command.arg("--limits-total-memory").arg(memory.to_string());
-        if let Some(first) = first {
-            command.arg("--join").arg(first.to_string());
+        if let Some(founder_address) = founder_address {
+            command.arg("--join").arg(founder_address.to_string());
         }
-        let process = command.stdin(Stdio::null()).kill_on_drop(true).spawn().map_err(failed)?;
+        let process = command.stdin(Stdio::null()).kill_on_drop(true).spawn().map_err(process_error)?;
         Ok(Node { id, sql, http, process })
     }
 }
@@ -102,49 +102,50 @@ impl Nodes {
     /// Starts a cluster, and waits until every node has a site and accepts clients.
     pub async fn start(count: u16, config: &ServeConfig) -> Result<Nodes, NodeError> {
         term::eprint_line(format_args!("Starting a cluster of {count} processes."));
-        let (first, share) = (free_address()?, memory::share(count));
-        let mut nodes = Nodes(vec![Node::start(1, config, share, first, None)?]);
+        let (founder_address, share) = (free_address()?, memory::share(count));
+        let mut nodes = Nodes(vec![Node::start(1, config, share, founder_address, None)?]);
         for id in 2..=count {
-            nodes.0.push(Node::start(id, config, share, free_address()?, Some(first))?);
+            nodes.0.push(Node::start(id, config, share, free_address()?, Some(founder_address))?);
         }
         nodes.wait_until_formed(Instant::now() + STARTUP_TIMEOUT).await?;
         Ok(nodes)
     }
 
     async fn wait_until_formed(&mut self, deadline: Instant) -> Result<(), NodeError> {
-        let mut last = None;
+        let mut last_error = None;
         while Instant::now() < deadline {
             for node in &mut self.0 {
-                let ended = node.process.try_wait().map_err(|source| NodeError::Process { id: node.id, source })?;
-                if let Some(status) = ended {
+                let exit_status =
+                    node.process.try_wait().map_err(|source| NodeError::Process { id: node.id, source })?;
+                if let Some(status) = exit_status {
                     return Err(NodeError::Exited { id: node.id, status });
                 }
             }
             match self.min_site_count().await {
                 Ok(sites) if sites >= self.0.len() => return Ok(()),
                 Ok(_) => {}
-                Err(error) => last = Some(error),
+                Err(error) => last_error = Some(error),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(NodeError::Timeout(last))
+        Err(NodeError::Timeout(last_error))
     }
 
     /// Returns the lowest count of nodes with a site that any node reports.
     async fn min_site_count(&self) -> Result<usize, ClientError> {
-        let mut least = usize::MAX;
+        let mut min_count = usize::MAX;
         for node in &self.0 {
-            least = least.min(self.sites(node.sql).await?);
+            min_count = min_count.min(self.count_nodes_with_sites(node.sql).await?);
         }
-        Ok(least)
+        Ok(min_count)
     }
 
     /// Returns the number of nodes with a site, according to the node at `address`.
-    async fn sites(&self, at: SocketAddr) -> Result<usize, ClientError> {
-        let mut client = Target::parse(&format!("postgres://atoll@{at}/atoll"))?.connect().await?;
-        let found = client.query("SELECT DISTINCT node FROM atoll.sites WHERE node IS NOT NULL").await?;
+    async fn count_nodes_with_sites(&self, address: SocketAddr) -> Result<usize, ClientError> {
+        let mut client = Target::parse(&format!("postgres://atoll@{address}/atoll"))?.connect().await?;
+        let result = client.query("SELECT DISTINCT node FROM atoll.sites WHERE node IS NOT NULL").await?;
         client.close().await;
-        Ok(found.rows.len())
+        Ok(result.rows.len())
     }
 
     /// Returns all nodes in order of their IDs.
@@ -163,14 +164,14 @@ impl Nodes {
         for id in self.0.iter().filter_map(|node| node.process.id()) {
             terminate(id).await;
         }
-        let all = async {
+        let wait_for_all = async {
             for node in &mut self.0 {
                 // The process may have exited already.
                 let _ = node.process.wait().await;
             }
         };
         tokio::select! {
-            () = all => {}
+            () = wait_for_all => {}
             _ = force => {}
         }
     }
@@ -185,13 +186,13 @@ async fn terminate(id: u32) {
     }
 }
 
-fn data(base: &Path, id: u16) -> std::path::PathBuf {
+fn data_dir(base: &Path, id: u16) -> std::path::PathBuf {
     base.join(format!("node-{id}"))
 }
 
 /// Replaces port 0 with a free port, because other processes need to know the address.
-fn with_concrete_port(wanted: SocketAddr) -> io::Result<SocketAddr> {
-    if wanted.port() == 0 { free_address() } else { Ok(wanted) }
+fn with_concrete_port(requested: SocketAddr) -> io::Result<SocketAddr> {
+    if requested.port() == 0 { free_address() } else { Ok(requested) }
 }
 
 fn free_address() -> io::Result<SocketAddr> {

@@ -57,10 +57,10 @@ fn count(outcome: &'static str, entries: usize) {
 }
 
 async fn send(collector: Collector, mut entries: mpsc::Receiver<Entry>, shutdown: CancellationToken) {
-    let (mut batch, mut pause, mut warned) = (Vec::new(), FLUSH_INTERVAL, false);
+    let (mut batch, mut delay_before_send, mut warned) = (Vec::new(), FLUSH_INTERVAL, false);
     while !(shutdown.is_cancelled() && batch.is_empty() && entries.is_empty()) {
         if !batch.is_empty() || entries.len() < MAX_BATCH_ENTRIES {
-            shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
+            shutdown.run_until_cancelled(tokio::time::sleep(delay_before_send)).await;
         }
         batch.extend(std::iter::from_fn(|| entries.try_recv().ok()).take(MAX_BATCH_ENTRIES - batch.len()));
         if batch.is_empty() {
@@ -68,30 +68,34 @@ async fn send(collector: Collector, mut entries: mpsc::Receiver<Entry>, shutdown
         }
         let outcome = collector.send(&batch).await;
         if let (
-            Err(DeliveryError::Transient(why) | DeliveryError::Throttled(_, why) | DeliveryError::Rejected(_, why)),
+            Err(
+                DeliveryError::Transient(reason)
+                | DeliveryError::Throttled(_, reason)
+                | DeliveryError::Rejected(_, reason),
+            ),
             false,
         ) = (&outcome, warned)
         {
-            tracing::warn!(why, "could not send the log to the collector in log.send");
+            tracing::warn!(why = reason, "could not send the log to the collector in log.send");
         }
         warned = outcome.is_err();
-        let refused = match outcome {
+        let rejected = match outcome {
             Ok(()) => 0,
-            Err(DeliveryError::Rejected(refused, _)) => refused,
+            Err(DeliveryError::Rejected(rejected, _)) => rejected,
             Err(DeliveryError::Transient(_) | DeliveryError::Throttled(..)) if shutdown.is_cancelled() => return,
             Err(DeliveryError::Throttled(delay, _)) => {
-                pause = (2 * pause).min(MAX_RETRY_DELAY).max(delay);
+                delay_before_send = (2 * delay_before_send).min(MAX_RETRY_DELAY).max(delay);
                 continue;
             }
             Err(DeliveryError::Transient(_)) => {
-                pause = (2 * pause).min(MAX_RETRY_DELAY);
+                delay_before_send = (2 * delay_before_send).min(MAX_RETRY_DELAY);
                 continue;
             }
         };
-        count("refused", refused);
-        count("sent", batch.len().saturating_sub(refused));
+        count("refused", rejected);
+        count("sent", batch.len().saturating_sub(rejected));
         batch.clear();
-        pause = FLUSH_INTERVAL;
+        delay_before_send = FLUSH_INTERVAL;
     }
 }
 
@@ -172,8 +176,8 @@ mod tests {
         tracing::subscriber::with_default(tracing_subscriber::registry().with(Queue(queue)), || {
             (0..5).for_each(|n| tracing::info!(n, "{}", "€".repeat(MAX_TEXT_BYTES)));
         });
-        let kept: Vec<Entry> = std::iter::from_fn(|| entries.try_recv().ok()).collect();
-        assert_eq!(kept.iter().map(|entry| entry.fields[0].1.as_str()).collect::<Vec<_>>(), ["0", "1"]);
-        assert_eq!(kept[0].message, "€".repeat(MAX_TEXT_BYTES / 3));
+        let queued: Vec<Entry> = std::iter::from_fn(|| entries.try_recv().ok()).collect();
+        assert_eq!(queued.iter().map(|entry| entry.fields[0].1.as_str()).collect::<Vec<_>>(), ["0", "1"]);
+        assert_eq!(queued[0].message, "€".repeat(MAX_TEXT_BYTES / 3));
     }
 }

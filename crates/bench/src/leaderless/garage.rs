@@ -80,15 +80,15 @@ impl<'a> Garage<'a> {
             command.arg("server").stderr(Stdio::null());
             garage.nodes.push(Node { configuration, port, process: Process::start(command, "-KILL", data)? });
         }
-        for at in 0..garage.nodes.len() {
-            retry_until_ok(async || garage.run_command(at, "status").await).await?;
-            let address = garage.run_command(at, "node id --quiet").await?;
-            if at > 0 {
+        for node_index in 0..garage.nodes.len() {
+            retry_until_ok(async || garage.run_command(node_index, "status").await).await?;
+            let address = garage.run_command(node_index, "node id --quiet").await?;
+            if node_index > 0 {
                 garage.run_command(0, &format!("node connect {address}")).await?;
             }
             let id = address.split('@').next().unwrap_or_default();
             retry_until_ok(async || {
-                garage.run_command(0, &format!("layout assign --zone z{at} --capacity 1G {id}")).await
+                garage.run_command(0, &format!("layout assign --zone z{node_index} --capacity 1G {id}")).await
             })
             .await?;
         }
@@ -105,8 +105,8 @@ impl<'a> Garage<'a> {
     }
 
     /// Runs a Garage command against a node and returns its output.
-    async fn run_command(&self, at: usize, arguments: &str) -> Result<String, BenchError> {
-        let mut command = tokio::process::Command::from(self.program.command(&self.nodes[at].configuration));
+    async fn run_command(&self, node_index: usize, arguments: &str) -> Result<String, BenchError> {
+        let mut command = tokio::process::Command::from(self.program.command(&self.nodes[node_index].configuration));
         let output = command.args(arguments.split_whitespace()).output().await?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
@@ -122,16 +122,16 @@ impl<'a> Garage<'a> {
     pub async fn repair(&self) -> Result<(), BenchError> {
         // Reconnect the third node, because it ran only briefly and may not have stored its list of peers.
         let address = self.run_command(2, "node id --quiet").await?;
-        for at in [0, 1] {
-            self.run_command(at, &format!("node connect {address}")).await?;
+        for node_index in [0, 1] {
+            self.run_command(node_index, &format!("node connect {address}")).await?;
         }
         // `repair tables` skips K2V, but a new version of the same layout triggers a comparison of all tables.
         self.run_command(0, "layout apply --version 2").await.map(drop)
     }
 
     /// Returns the number of items stored on a node.
-    pub async fn items(&self, at: usize) -> Result<usize, BenchError> {
-        let statistics = self.run_command(at, "stats").await?;
+    pub async fn items(&self, node_index: usize) -> Result<usize, BenchError> {
+        let statistics = self.run_command(node_index, "stats").await?;
         let items = statistics.split_whitespace().skip_while(|word| *word != "k2v_item").nth(1);
         items
             .and_then(|count| count.parse().ok())

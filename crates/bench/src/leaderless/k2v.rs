@@ -71,17 +71,17 @@ impl Client {
             None => (format!("/{BUCKET}"), String::new()),
         };
         let (time, content) = (now()?, hex(&sha256(body.as_bytes())));
-        let signed = "host;x-amz-content-sha256;x-amz-date";
+        let signed_headers = "host;x-amz-content-sha256;x-amz-date";
         let headers = format!("host:{HOST}\nx-amz-content-sha256:{content}\nx-amz-date:{time}\n");
-        let canonical = format!("{method}\n{path}\n{query}\n{headers}\n{signed}\n{content}");
+        let canonical = format!("{method}\n{path}\n{query}\n{headers}\n{signed_headers}\n{content}");
         let scope = [&time[..8], REGION, "k2v", "aws4_request"];
         let secret = scope.iter().fold(format!("AWS4{}", self.key.secret).into_bytes(), |key, part| hmac(&key, part));
         let scope = scope.join("/");
-        let claim = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", hex(&sha256(canonical.as_bytes())));
+        let string_to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", hex(&sha256(canonical.as_bytes())));
         let authorization = format!(
-            "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={signed}, Signature={}",
+            "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={signed_headers}, Signature={}",
             self.key.id,
-            hex(&hmac(&secret, &claim))
+            hex(&hmac(&secret, &string_to_sign))
         );
         let mut head = Request::builder().method(&method).uri(format!("{path}?{query}"));
         head = head.header("x-amz-date", time).header("x-amz-content-sha256", content);

@@ -29,10 +29,10 @@ const NO_GARAGE: &str = "Garage was not found. Install it, or specify its path w
 /// Runs the benchmarks. `garage` is the path of the Garage executable.
 pub async fn run(options: &Options<'_>, garage: &Path, outage_seconds: u32) -> Result<Vec<Table>, BenchError> {
     let garage = garage::Program::find(garage)?;
-    let span = Duration::from_secs(options.seconds.into()) / 10;
+    let duration = Duration::from_secs(options.seconds.into()) / 10;
     Ok(vec![
-        writes::run(garage.as_ref(), options.rounds, span, options.memory).await?,
-        ycsb::run(options.rounds, span, options.memory).await?,
+        writes::run(garage.as_ref(), options.rounds, duration, options.memory).await?,
+        ycsb::run(options.rounds, duration, options.memory).await?,
         outage::run(garage.as_ref(), Duration::from_secs(outage_seconds.into()), options.memory).await?,
     ])
 }
@@ -50,13 +50,13 @@ fn client_error(error: tokio_postgres::Error) -> BenchError {
 
 /// Waits until all replicas of all tables are up to date, so that one measurement does not affect the next. Returns the
 /// time that this took.
-async fn catch_up(node: &Server) -> Result<Duration, BenchError> {
-    let began = Instant::now();
-    let behind = "SELECT count(*) FROM atoll.leaderless_copies WHERE NOT (reachable AND in_sync)";
-    retry_until_ok(async || check_count(node, behind, 0).await).await?;
+async fn wait_for_catch_up(node: &Server) -> Result<Duration, BenchError> {
+    let started_at = Instant::now();
+    let lagging_sql = "SELECT count(*) FROM atoll.leaderless_copies WHERE NOT (reachable AND in_sync)";
+    retry_until_ok(async || check_count(node, lagging_sql, 0).await).await?;
     retry_until_ok(async || check_count(node, "SELECT count(*) FROM atoll.replicas WHERE state <> 'serving'", 0).await)
         .await?;
-    Ok(began.elapsed())
+    Ok(started_at.elapsed())
 }
 
 /// Returns `length` random letters and digits, which compress poorly.

@@ -11,9 +11,9 @@ use atoll_cli::term;
 use futures::future::try_join_all;
 
 use super::garage::{Garage, Program};
-use super::store::{Store, VALUE, Write, Writer};
-use super::{NO_GARAGE, REPLICA_OPTIONS, ROWS, catch_up};
-use crate::local_cluster::{check_count, nodes, query_values, retry_until_ok};
+use super::store::{Store, VALUE_BYTES, Write, Writer};
+use super::{NO_GARAGE, REPLICA_OPTIONS, ROWS, wait_for_catch_up};
+use crate::local_cluster::{check_count, query_values, retry_until_ok, start_cluster};
 use crate::report::{Table, ratio};
 use crate::servers::{Process, Server};
 use crate::{BenchError, unexpected};
@@ -22,7 +22,7 @@ use crate::{BenchError, unexpected};
 const RATE: u32 = 500;
 const CLIENTS: i32 = 10;
 /// The size of a row's key and value in bytes.
-const ROW: usize = size_of::<i32>() + VALUE;
+const ROW_BYTES: usize = size_of::<i32>() + VALUE_BYTES;
 const GARAGE_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The writes performed during the outage.
@@ -41,48 +41,49 @@ struct OutageResult {
 }
 
 /// Repeatedly writes random keys from a new range that is as large as the existing one.
-async fn write(store: Store<'_>, span: Duration) -> Result<OutageWrites, BenchError> {
+async fn write(store: Store<'_>, duration: Duration) -> Result<OutageWrites, BenchError> {
     let writers = try_join_all((0..CLIENTS).map(|_| store.connect())).await?;
-    let began = Instant::now();
-    let work = |(mut writer, own): (Writer, i32)| async move {
+    let started_at = Instant::now();
+    let work = |(mut writer, client_index): (Writer, i32)| async move {
         let (mut keys, mut count) = (HashSet::new(), 0);
-        let mut pace = tokio::time::interval(Duration::from_secs(CLIENTS as u64) / RATE);
-        while began.elapsed() < span {
-            pace.tick().await;
-            let key = ROWS + rand::random_range(0..ROWS / CLIENTS) * CLIENTS + own;
+        let mut ticker = tokio::time::interval(Duration::from_secs(CLIENTS as u64) / RATE);
+        while started_at.elapsed() < duration {
+            ticker.tick().await;
+            let key = ROWS + rand::random_range(0..ROWS / CLIENTS) * CLIENTS + client_index;
             writer.write(if keys.insert(key) { Write::Insert } else { Write::Update }, key).await?;
             count += 1;
         }
         Ok::<_, BenchError>((count, keys.len()))
     };
-    let each = try_join_all(writers.into_iter().zip(0..).map(work)).await?;
-    let per_second = each.iter().map(|(count, _)| f64::from(*count)).sum::<f64>() / began.elapsed().as_secs_f64();
-    Ok(OutageWrites { per_second, distinct: each.iter().map(|(_, keys)| keys).sum() })
+    let per_client = try_join_all(writers.into_iter().zip(0..).map(work)).await?;
+    let per_second =
+        per_client.iter().map(|(count, _)| f64::from(*count)).sum::<f64>() / started_at.elapsed().as_secs_f64();
+    Ok(OutageWrites { per_second, distinct: per_client.iter().map(|(_, keys)| keys).sum() })
 }
 
 fn process(node: &mut Server) -> Result<&mut Process, BenchError> {
     node.process.as_mut().ok_or_else(|| unexpected("node was not started by the benchmark"))
 }
 
-async fn measure_atoll(replication: &str, span: Duration, memory: u64) -> Result<OutageResult, BenchError> {
-    let mut nodes = nodes(memory).await?;
+async fn measure_atoll(replication: &str, duration: Duration, memory: u64) -> Result<OutageResult, BenchError> {
+    let mut nodes = start_cluster(memory).await?;
     Store::table(&nodes, "kept", &format!("{REPLICA_OPTIONS}, {replication}")).await?;
     process(&mut nodes[2])?.kill()?;
     retry_until_ok(async || check_count(&nodes[0], "SELECT count(*) FROM atoll.nodes WHERE state = 'alive'", 2).await)
         .await?;
     retry_until_ok(async || query_values(&nodes[0], "UPDATE kept SET value = value WHERE id = 0").await).await?;
-    let written = write(Store::Table(&nodes, "kept"), span).await?;
+    let written = write(Store::Table(&nodes, "kept"), duration).await?;
 
-    let began = Instant::now();
+    let started_at = Instant::now();
     process(&mut nodes[2])?.restart_if_exited()?;
     retry_until_ok(async || query_values(&nodes[2], "SELECT 1").await).await?;
-    let responds_after = began.elapsed();
-    catch_up(&nodes[2]).await?;
+    let responds_after = started_at.elapsed();
+    wait_for_catch_up(&nodes[2]).await?;
     retry_until_ok(async || {
         check_count(&nodes[2], "SELECT count(*) FROM kept", ROWS as usize + written.distinct).await
     })
     .await?;
-    let caught_up_after = Some(began.elapsed());
+    let caught_up_after = Some(started_at.elapsed());
 
     let received =
         query_values(&nodes[2], "SELECT received_bytes FROM atoll.leaderless_copies WHERE site = 'node3'").await?;
@@ -93,38 +94,39 @@ async fn measure_atoll(replication: &str, span: Duration, memory: u64) -> Result
     Ok(OutageResult { written, responds_after, caught_up_after, received_bytes: received.concat().parse().ok() })
 }
 
-async fn measure_garage(program: &Program, span: Duration) -> Result<OutageResult, BenchError> {
+async fn measure_garage(program: &Program, duration: Duration) -> Result<OutageResult, BenchError> {
     let mut garage = Garage::start(program, 1).await?;
     Store::garage(&garage).await?;
     garage.nodes[2].process.kill()?;
-    let written = write(Store::Garage(&garage), span).await?;
+    let written = write(Store::Garage(&garage), duration).await?;
 
-    let began = Instant::now();
+    let started_at = Instant::now();
     garage.nodes[2].process.restart_if_exited()?;
     retry_until_ok(async || garage.items(2).await).await?;
-    let (responds_after, mut caught_up_after) = (began.elapsed(), None);
+    let (responds_after, mut caught_up_after) = (started_at.elapsed(), None);
     garage.repair().await?;
-    while caught_up_after.is_none() && began.elapsed() < GARAGE_CATCH_UP_TIMEOUT {
+    while caught_up_after.is_none() && started_at.elapsed() < GARAGE_CATCH_UP_TIMEOUT {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        caught_up_after = (garage.items(2).await? == ROWS as usize + written.distinct).then(|| began.elapsed());
+        caught_up_after = (garage.items(2).await? == ROWS as usize + written.distinct).then(|| started_at.elapsed());
     }
     Ok(OutageResult { written, responds_after, caught_up_after, received_bytes: None })
 }
 
 /// Runs the benchmark.
-pub async fn run(garage: Option<&Program>, span: Duration, memory: u64) -> Result<Table, BenchError> {
-    term::eprint_line(format_args!("leaderless, outage: {span:?} on Atoll"));
-    let leaderless = ("replication = 'leaderless'", measure_atoll("replication = 'leaderless'", span, memory).await?);
-    term::eprint_line(format_args!("leaderless, outage: {span:?} on the comparison system"));
+pub async fn run(garage: Option<&Program>, duration: Duration, memory: u64) -> Result<Table, BenchError> {
+    term::eprint_line(format_args!("leaderless, outage: {duration:?} on Atoll"));
+    let leaderless =
+        ("replication = 'leaderless'", measure_atoll("replication = 'leaderless'", duration, memory).await?);
+    term::eprint_line(format_args!("leaderless, outage: {duration:?} on the comparison system"));
     let peer = match garage {
-        Some(program) => ("Garage's K2V", measure_garage(program, span).await?),
+        Some(program) => ("Garage's K2V", measure_garage(program, duration).await?),
         None => (
             "replication = 'all'",
-            measure_atoll("replication = 'all', on_replica_down = 'catch_up'", span, memory).await?,
+            measure_atoll("replication = 'all', on_replica_down = 'catch_up'", duration, memory).await?,
         ),
     };
     let mut table = Table::new(
-        format!("Catching up after an outage of {span:?}"),
+        format!("Catching up after an outage of {duration:?}"),
         &[
             "system",
             "writes/s",
@@ -144,11 +146,11 @@ pub async fn run(garage: Option<&Program>, span: Duration, memory: u64) -> Resul
             seconds(responds_after),
             caught_up_after.map_or_else(|| format!("more than {}", GARAGE_CATCH_UP_TIMEOUT.as_secs()), seconds),
             received_bytes.map_or_else(|| "-".to_owned(), |bytes| format!("{bytes:.0}")),
-            ratio(received_bytes.unwrap_or(f64::NAN), (written.distinct * ROW) as f64),
+            ratio(received_bytes.unwrap_or(f64::NAN), (written.distinct * ROW_BYTES) as f64),
         ]);
     }
     table.note(format!(
-        "One of three nodes is killed while another receives {RATE} writes per second to rows of {ROW} bytes. \
+        "One of three nodes is killed while another receives {RATE} writes per second to rows of {ROW_BYTES} bytes. \
 {} other rows do not change. Times are measured from the restart.",
         term::thousands(ROWS as u64),
     ));

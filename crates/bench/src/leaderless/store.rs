@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use tokio_postgres::Statement;
 
 use super::garage::Garage;
-use super::{ROWS, catch_up, client_error, connect, k2v, random_text};
+use super::{ROWS, client_error, connect, k2v, random_text, wait_for_catch_up};
 use crate::local_cluster::{query_values, retry_until_ok};
 use crate::servers::Server;
 use crate::{BenchError, unexpected};
 
 /// The size of a value in bytes.
-pub const VALUE: usize = 200;
+pub const VALUE_BYTES: usize = 200;
 
 /// The store under test.
 #[derive(Clone, Copy)]
@@ -40,11 +40,11 @@ impl<'a> Store<'a> {
     pub async fn table(nodes: &'a [Server], name: &'a str, options: &str) -> Result<Self, BenchError> {
         query_values(&nodes[0], &format!("CREATE TABLE {name} (id int PRIMARY KEY, value text) WITH ({options})"))
             .await?;
-        let rows: Vec<String> = (0..ROWS).map(|id| format!("({id}, '{}')", random_text(VALUE))).collect();
+        let rows: Vec<String> = (0..ROWS).map(|id| format!("({id}, '{}')", random_text(VALUE_BYTES))).collect();
         for chunk in rows.chunks(1000) {
             query_values(&nodes[0], &format!("INSERT INTO {name} VALUES {}", chunk.join(", "))).await?;
         }
-        catch_up(&nodes[0]).await?;
+        wait_for_catch_up(&nodes[0]).await?;
         Ok(Store::Table(nodes, name))
     }
 
@@ -52,17 +52,17 @@ impl<'a> Store<'a> {
     pub async fn garage(garage: &'a Garage<'a>) -> Result<Self, BenchError> {
         let mut client = garage.connect().await?;
         for chunk in (0..ROWS).collect::<Vec<_>>().chunks(1000) {
-            client.load(chunk.iter().map(|id| (*id, random_text(VALUE)))).await?;
+            client.load(chunk.iter().map(|id| (*id, random_text(VALUE_BYTES)))).await?;
         }
         let store = Store::Garage(garage);
-        store.catch_up().await?;
+        store.wait_for_catch_up().await?;
         Ok(store)
     }
 
     /// Waits until all replicas have caught up with the first. For Garage, only the item counts can be compared.
-    pub async fn catch_up(self) -> Result<(), BenchError> {
+    pub async fn wait_for_catch_up(self) -> Result<(), BenchError> {
         match self {
-            Store::Table(nodes, _) => catch_up(&nodes[0]).await.map(drop),
+            Store::Table(nodes, _) => wait_for_catch_up(&nodes[0]).await.map(drop),
             Store::Garage(garage) => {
                 retry_until_ok(async || {
                     let items = [garage.items(0).await?, garage.items(1).await?, garage.items(2).await?];
@@ -102,17 +102,17 @@ impl<'a> Store<'a> {
 impl Writer {
     /// Writes a new value and returns the latency, excluding the read that Garage needs before an update.
     pub async fn write(&mut self, write: Write, key: i32) -> Result<Duration, BenchError> {
-        let value = random_text(VALUE);
+        let value = random_text(VALUE_BYTES);
         match self {
             Writer::K2v(client) => {
                 let token = if write == Write::Update { client.token(key).await? } else { None };
-                let sent = Instant::now();
-                client.put(key, value, token).await.map(|()| sent.elapsed())
+                let sent_at = Instant::now();
+                client.put(key, value, token).await.map(|()| sent_at.elapsed())
             }
             Writer::Sql { client, insert, update } => {
-                let (statement, sent) = (if write == Write::Update { update } else { insert }, Instant::now());
+                let (statement, sent_at) = (if write == Write::Update { update } else { insert }, Instant::now());
                 match client.execute(&*statement, &[&key, &value]).await.map_err(client_error)? {
-                    1 => Ok(sent.elapsed()),
+                    1 => Ok(sent_at.elapsed()),
                     count => Err(unexpected(format!("write of key {key} changed {count} rows"))),
                 }
             }

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use atoll_cli::term;
 
 use super::garage::{Garage, Program};
-use super::store::{Store, VALUE, Write};
+use super::store::{Store, VALUE_BYTES, Write};
 use super::{NO_GARAGE, REPLICA_OPTIONS, ROWS};
 use crate::BenchError;
-use crate::local_cluster::nodes;
+use crate::local_cluster::start_cluster;
 use crate::report::{Table, median, ratio};
-use crate::servers::processor_seconds;
+use crate::servers::process_cpu_seconds;
 
 /// The measurements of all rounds for one store.
 struct Measurements {
@@ -30,19 +30,19 @@ struct Measurements {
     other_cpu_seconds: f64,
 }
 
-/// Writes with one client for `span`. Returns the latency of each write in milliseconds.
+/// Writes with one client for `duration`. Returns the latency of each write in milliseconds.
 async fn measure_latencies(
     store: Store<'_>,
     write: Write,
     keys: impl Iterator<Item = i32>,
-    span: Duration,
+    duration: Duration,
 ) -> Result<Vec<f64>, BenchError> {
     let (mut writer, mut latencies) = (store.connect().await?, vec![]);
     let started = Instant::now();
-    for key in keys.take_while(|_| started.elapsed() < span) {
+    for key in keys.take_while(|_| started.elapsed() < duration) {
         latencies.push(writer.write(write, key).await?.as_secs_f64() * 1e3);
     }
-    store.catch_up().await?;
+    store.wait_for_catch_up().await?;
     Ok(latencies)
 }
 
@@ -58,28 +58,28 @@ impl Measurements {
         }
     }
 
-    async fn add_round(&mut self, store: Store<'_>, span: Duration) -> Result<(), BenchError> {
-        let used = || {
-            let each: Vec<f64> = store.processes().into_iter().map(processor_seconds).collect();
-            (each[0], each[1..].iter().sum::<f64>())
+    async fn add_round(&mut self, store: Store<'_>, duration: Duration) -> Result<(), BenchError> {
+        let cpu_times = || {
+            let per_node: Vec<f64> = store.processes().into_iter().map(process_cpu_seconds).collect();
+            (per_node[0], per_node[1..].iter().sum::<f64>())
         };
-        let before = used();
-        let inserts = measure_latencies(store, Write::Insert, &mut self.keys, span).await?;
-        let after = used();
+        let before = cpu_times();
+        let inserts = measure_latencies(store, Write::Insert, &mut self.keys, duration).await?;
+        let after = cpu_times();
         self.inserted += inserts.len();
         self.own_cpu_seconds += after.0 - before.0;
         self.other_cpu_seconds += after.1 - before.1;
         self.inserts.push(median(&inserts));
         let keys = std::iter::repeat_with(|| rand::random_range(0..ROWS));
-        self.updates.push(median(&measure_latencies(store, Write::Update, keys, span).await?));
+        self.updates.push(median(&measure_latencies(store, Write::Update, keys, duration).await?));
         Ok(())
     }
 }
 
 /// Runs the leaderless write benchmark.
-pub async fn run(program: Option<&Program>, rounds: u32, span: Duration, memory: u64) -> Result<Table, BenchError> {
-    let nodes = nodes(memory).await?;
-    let leaderless = |more: &str| format!("replication = 'leaderless', {more}");
+pub async fn run(program: Option<&Program>, rounds: u32, duration: Duration, memory: u64) -> Result<Table, BenchError> {
+    let nodes = start_cluster(memory).await?;
+    let leaderless = |extra_options: &str| format!("replication = 'leaderless', {extra_options}");
     let mut stores = vec![];
     for (name, table, options) in [
         ("plain table", "plain", "sites = 'main'".to_owned()),
@@ -101,7 +101,7 @@ pub async fn run(program: Option<&Program>, rounds: u32, span: Duration, memory:
     for round in 1..=rounds {
         for (name, store, measurements) in &mut stores {
             term::eprint_line(format_args!("leaderless, writes: round {round} of {rounds}, {name}"));
-            measurements.add_round(*store, span).await?;
+            measurements.add_round(*store, duration).await?;
         }
     }
 
@@ -121,19 +121,19 @@ pub async fn run(program: Option<&Program>, rounds: u32, span: Duration, memory:
     let plain = medians(&stores[0].2);
     for (name, _, measurements) in &stores {
         let [insert, update] = medians(measurements);
-        let each = |seconds: f64| format!("{:.0}", seconds * 1e6 / measurements.inserted as f64);
+        let micros_per_insert = |seconds: f64| format!("{:.0}", seconds * 1e6 / measurements.inserted as f64);
         table.row([
             (*name).to_owned(),
             format!("{insert:.3}"),
             ratio(insert, plain[0]),
             format!("{update:.3}"),
             ratio(update, plain[1]),
-            each(measurements.own_cpu_seconds),
-            each(measurements.other_cpu_seconds),
+            micros_per_insert(measurements.own_cpu_seconds),
+            micros_per_insert(measurements.other_cpu_seconds),
         ]);
     }
     table.note(format!(
-        "Median of {rounds} alternating rounds of {span:.1?}. Each write stores {VALUE} bytes under one key \
+        "Median of {rounds} alternating rounds of {duration:.1?}. Each write stores {VALUE_BYTES} bytes under one key \
 with a prepared statement. Tables have three replicas unless noted, and the plain table is on the \
 client's node in the same cluster. The last two columns are CPU time, including idle work. All nodes \
 share this machine's CPUs and disk."

@@ -9,8 +9,8 @@ use atoll_cli::term;
 use futures::future::try_join_all;
 use tokio_postgres::Statement;
 
-use super::{REPLICA_OPTIONS, ROWS, catch_up, client_error, connect, random_text};
-use crate::local_cluster::{nodes, query_values};
+use super::{REPLICA_OPTIONS, ROWS, client_error, connect, random_text, wait_for_catch_up};
+use crate::local_cluster::{query_values, start_cluster};
 use crate::report::{Table, median, ratio};
 use crate::servers::Server;
 use crate::{BenchError, unexpected};
@@ -61,7 +61,7 @@ impl Keys {
     }
 
     /// Returns the key at quantile `point`, between 0 and 1.
-    fn at(&self, point: f64) -> i32 {
+    fn key_at_quantile(&self, point: f64) -> i32 {
         let weight = point * self.0[self.0.len() - 1];
         let rank = self.0.partition_point(|sum| *sum < weight) as i32;
         // Multiply by a prime, so that popular keys are not adjacent.
@@ -118,18 +118,20 @@ impl Session {
     }
 }
 
-/// Runs a workload on all sessions for `span`. Returns operations per second.
+/// Runs a workload on all sessions for `duration`. Returns operations per second.
 async fn measure_throughput(
     sessions: &[Session],
     workload: Workload,
     keys: &Keys,
-    span: Duration,
+    duration: Duration,
 ) -> Result<f64, BenchError> {
     let ((_, main, other, share), started) = (workload, Instant::now());
     let work = async |session: &Session| {
         let mut count = 0.0;
-        while started.elapsed() < span {
-            session.perform(if rand::random_bool(share) { other } else { main }, keys.at(rand::random())).await?;
+        while started.elapsed() < duration {
+            session
+                .perform(if rand::random_bool(share) { other } else { main }, keys.key_at_quantile(rand::random()))
+                .await?;
             count += 1.0;
         }
         Ok::<f64, BenchError>(count)
@@ -138,8 +140,8 @@ async fn measure_throughput(
 }
 
 /// Runs the YCSB benchmark.
-pub async fn run(rounds: u32, span: Duration, memory: u64) -> Result<Table, BenchError> {
-    let (nodes, mut sessions) = (nodes(memory).await?, vec![]);
+pub async fn run(rounds: u32, duration: Duration, memory: u64) -> Result<Table, BenchError> {
+    let (nodes, mut sessions) = (start_cluster(memory).await?, vec![]);
     let columns = (0..FIELDS).map(|field| format!("field{field} text")).collect::<Vec<_>>().join(", ");
     let rows: Vec<String> = (0..ROWS).map(|id| format!("({id}, {})", fields())).collect();
     for (table, options) in TABLES {
@@ -148,12 +150,12 @@ pub async fn run(rounds: u32, span: Duration, memory: u64) -> Result<Table, Benc
             &format!("CREATE TABLE {table} (id int PRIMARY KEY, {columns}) WITH ({REPLICA_OPTIONS}, {options})"),
         )
         .await?;
-        for some in rows.chunks(500) {
-            query_values(&nodes[0], &format!("INSERT INTO {table} VALUES {}", some.join(", "))).await?;
+        for chunk in rows.chunks(500) {
+            query_values(&nodes[0], &format!("INSERT INTO {table} VALUES {}", chunk.join(", "))).await?;
         }
         sessions.push(try_join_all(nodes.iter().cycle().take(CLIENTS).map(|node| Session::new(node, table))).await?);
     }
-    catch_up(&nodes[0]).await?;
+    wait_for_catch_up(&nodes[0]).await?;
 
     let head =
         ["workload", "keys", "quorums of 1", "quorums of 2", "replication = 'all'", "1 vs. 'all'", "2 vs. 'all'"];
@@ -164,17 +166,21 @@ pub async fn run(rounds: u32, span: Duration, memory: u64) -> Result<Table, Benc
             let mut measured = TABLES.map(|_| vec![]);
             for _ in 0..rounds {
                 for (sessions, measured) in sessions.iter().zip(&mut measured) {
-                    measured.push(measure_throughput(sessions, workload, &keys, span).await?);
-                    longest = longest.max(catch_up(&nodes[0]).await?);
+                    measured.push(measure_throughput(sessions, workload, &keys, duration).await?);
+                    longest = longest.max(wait_for_catch_up(&nodes[0]).await?);
                 }
             }
-            let rates @ [one, two, all] = measured.map(|rates| median(&rates));
+            let rates @ [quorum_1_rate, quorum_2_rate, all_replicas_rate] = measured.map(|rates| median(&rates));
             let names = [workload.0, distribution].map(str::to_owned).into_iter();
-            table.row(names.chain(rates.map(|rate| format!("{rate:.0}"))).chain([ratio(one, all), ratio(two, all)]));
+            table.row(
+                names
+                    .chain(rates.map(|rate| format!("{rate:.0}")))
+                    .chain([ratio(quorum_1_rate, all_replicas_rate), ratio(quorum_2_rate, all_replicas_rate)]),
+            );
         }
     }
     table.note(format!(
-        "Median of {rounds} alternating rounds of {span:.1?}. {} rows of {FIELDS} fields of {FIELD_BYTES} bytes, \
+        "Median of {rounds} alternating rounds of {duration:.1?}. {} rows of {FIELDS} fields of {FIELD_BYTES} bytes, \
 replicated on three nodes; {CLIENTS} clients spread over the nodes; prepared statements; scans of 1 to \
 {MAX_SCAN_ROWS} rows. Quorums apply to both reads and writes, and 'all' reads the nearest replica. After each \
 round, all replicas caught up within {longest:.2?}.",
@@ -191,7 +197,8 @@ mod tests {
     fn key_frequency_follows_skew() {
         let hits = |skew| {
             let (keys, mut hits) = (Keys::new(skew), vec![0; ROWS as usize]);
-            (0..ROWS).for_each(|step| hits[keys.at((f64::from(step) + 0.5) / f64::from(ROWS)) as usize] += 1);
+            (0..ROWS)
+                .for_each(|step| hits[keys.key_at_quantile((f64::from(step) + 0.5) / f64::from(ROWS)) as usize] += 1);
             hits
         };
         assert!(hits(0.0).iter().all(|hits| *hits == 1));

@@ -21,22 +21,22 @@ use crate::report::{Table, median, ratio};
 use crate::servers::Server;
 
 /// Additional round-trip time for each successive member. The first member is the leader and has no delay.
-const STEP: Duration = Duration::from_millis(4);
+const LATENCY_STEP: Duration = Duration::from_millis(4);
 
 /// Runs the Cabinet benchmark.
 pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let settings = ["max_prepared_transactions=100", "max_connections=300"];
     let server = Server::postgres(Some(options.bin), &settings).await?;
-    let span = Duration::from_secs(options.seconds.into()) * 3 / 20;
+    let duration = Duration::from_secs(options.seconds.into()) * 3 / 20;
     let header = ["members", "majority, ms", "cabinet, ms", "speedup"];
     let mut table = Table::new("Cabinet (tolerating one failure) vs. majority", &header);
     for size in [3, 5, 7] {
         let (mut proxies, mut members) = (JoinSet::new(), vec![]);
         let atoll = Server::atoll().await?;
-        for at in 0..size {
-            let (name, listener) = (format!("m{at}_of_{size}"), TcpListener::bind("127.0.0.1:0").await?);
+        for member_index in 0..size {
+            let (name, listener) = (format!("m{member_index}_of_{size}"), TcpListener::bind("127.0.0.1:0").await?);
             let url = format!("postgres://atoll@{}/{name}", listener.local_addr()?);
-            proxies.spawn(delay(listener, server.port, STEP * at));
+            proxies.spawn(run_delay_proxy(listener, server.port, LATENCY_STEP * member_index));
             query_values(&server, &format!("CREATE DATABASE {name}")).await?;
             query_values(&atoll, &format!("CREATE SITE {name} ENGINE postgres OPTIONS (url '{url}')")).await?;
             members.push(name);
@@ -48,15 +48,15 @@ pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
         for round in 1..=options.rounds {
             term::eprint_line(format_args!("quorum, {size} members: round {round} of {}", options.rounds));
             for (rule, latencies) in &mut measured {
-                latencies.push(measure_round(Store::Table(&atoll, rule), 1, span).await?.latency_ms);
+                latencies.push(measure_round(Store::Table(&atoll, rule), 1, duration).await?.latency_ms);
             }
         }
         let [majority, cabinet] = measured.map(|(_, latencies)| median(&latencies));
         table.row([size.to_string(), format!("{majority:.1}"), format!("{cabinet:.1}"), ratio(majority, cabinet)]);
     }
     table.note(format!(
-        "Median of {} alternating rounds of {span:.1?}: one client updates single rows. The members are \
-databases of one PostgreSQL server. Proxies add no delay for the leader, {STEP:?} per round trip for \
+        "Median of {} alternating rounds of {duration:.1?}: one client updates single rows. The members are \
+databases of one PostgreSQL server. Proxies add no delay for the leader, {LATENCY_STEP:?} per round trip for \
 the first follower, twice that for the second, and so on.",
         options.rounds
     ));
@@ -64,14 +64,14 @@ the first follower, twice that for the second, and so on.",
 }
 
 /// Proxies connections to `port`, delaying client-to-server traffic by `latency`.
-async fn delay(listener: TcpListener, port: u16, by: Duration) {
+async fn run_delay_proxy(listener: TcpListener, port: u16, latency: Duration) {
     while let Ok((client, _)) = listener.accept().await {
         // Errors are ignored. The client sees the connection close.
-        tokio::spawn(proxy_connection(client, port, by));
+        tokio::spawn(proxy_connection(client, port, latency));
     }
 }
 
-async fn proxy_connection(mut client: TcpStream, port: u16, by: Duration) -> io::Result<()> {
+async fn proxy_connection(mut client: TcpStream, port: u16, latency: Duration) -> io::Result<()> {
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
@@ -82,20 +82,20 @@ async fn proxy_connection(mut client: TcpStream, port: u16, by: Duration) -> io:
         let mut chunk = vec![0; 64 << 10];
         loop {
             let length = from_client.read(&mut chunk).await?;
-            if length == 0 || sender.send((Instant::now() + by, chunk[..length].to_vec())).await.is_err() {
+            if length == 0 || sender.send((Instant::now() + latency, chunk[..length].to_vec())).await.is_err() {
                 return Ok(());
             }
         }
     };
-    let arrive = async {
+    let deliver = async {
         while let Some((due, chunk)) = in_flight.recv().await {
             // Skip the timer, which would round a zero delay up to a millisecond.
-            if !by.is_zero() {
+            if !latency.is_zero() {
                 tokio::time::sleep_until(due).await;
             }
             to_server.write_all(&chunk).await?;
         }
         to_server.shutdown().await
     };
-    tokio::try_join!(send, arrive, tokio::io::copy(&mut from_server, &mut to_client)).map(drop)
+    tokio::try_join!(send, deliver, tokio::io::copy(&mut from_server, &mut to_client)).map(drop)
 }

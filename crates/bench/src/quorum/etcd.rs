@@ -37,12 +37,12 @@ impl Etcd {
         let version = version_output.split_whitespace().nth(2).unwrap_or("of unknown version").to_owned();
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let peers = [free_port()?, free_port()?, free_port()?];
-        let all = peers.map(|peer| format!("m{peer}={}", url(peer))).join(",");
+        let initial_cluster = peers.map(|peer| format!("m{peer}={}", url(peer))).join(",");
         let mut members = vec![];
         for peer in peers {
             let (data, port) = (TempDir::with_prefix("atoll-bench-etcd-")?, free_port()?);
             let mut command = Command::new(program);
-            command.args(["--name", &format!("m{peer}"), "--initial-cluster", &all]);
+            command.args(["--name", &format!("m{peer}"), "--initial-cluster", &initial_cluster]);
             command.args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)]);
             command.args(["--listen-client-urls", &url(port), "--advertise-client-urls", &url(port)]);
             command.arg("--data-dir").arg(data.path().join("data")).stderr(Stdio::null());
@@ -88,8 +88,8 @@ impl Client {
         let body = body.collect().await.map_err(unexpected)?;
         // An error response has no body, and its status is in the headers.
         let end = body.trailers().unwrap_or(&head.headers);
-        let is_done = end.get("grpc-status").is_some_and(|status| status == "0");
-        if is_done { Ok(()) } else { Err(unexpected(format!("etcd rejected a put: {end:?}"))) }
+        let is_ok = end.get("grpc-status").is_some_and(|status| status == "0");
+        if is_ok { Ok(()) } else { Err(unexpected(format!("etcd rejected a put: {end:?}"))) }
     }
 }
 

@@ -12,40 +12,40 @@ use atoll_cli::free_port::free_port;
 use atoll_cli::term;
 use tempfile::TempDir;
 
-use super::{NODE_SITES, WAIT_TIMEOUT, check_count, create_group, nodes, query_values, retry_until_ok};
+use super::{NODE_SITES, WAIT_TIMEOUT, check_count, create_group, query_values, retry_until_ok, start_cluster};
 use crate::pgbench::Options;
 use crate::report::{Table, median};
 use crate::servers::{Process, Server, postgres_user};
 use crate::{BenchError, unexpected};
 
 const SERVER_SITES: [&str; 3] = ["m1", "m2", "m3"];
-const WRITE: &str = "UPDATE kept SET value = md5(value) WHERE id = 1";
-const LEADER: &str = "SELECT leader FROM atoll.groups";
+const UPDATE_QUERY: &str = "UPDATE kept SET value = md5(value) WHERE id = 1";
+const LEADER_QUERY: &str = "SELECT leader FROM atoll.groups";
 
 /// Runs the failover benchmark.
 pub async fn run(options: &Options<'_>) -> Result<Table, BenchError> {
     let kills = 3 * options.rounds;
     let mut table = Table::new("Write downtime after kill -9 of the leader", &["members", "median, ms", "worst, ms"]);
-    let mut row = |name: &str, gaps: Vec<f64>| {
-        let worst = gaps.iter().copied().fold(0.0, f64::max);
-        table.row([name.to_owned(), format!("{:.0}", median(&gaps)), format!("{worst:.0}")]);
+    let mut row = |name: &str, downtimes: Vec<f64>| {
+        let worst = downtimes.iter().copied().fold(0.0, f64::max);
+        table.row([name.to_owned(), format!("{:.0}", median(&downtimes)), format!("{worst:.0}")]);
     };
-    let programs = program("mariadb-install-db").zip(program("mariadbd"));
+    let programs = find_program("mariadb-install-db").zip(find_program("mariadbd"));
     if let Some((install, server)) = &programs {
-        let members = SERVER_SITES.iter().map(|_| mariadb(install, server)).collect::<Result<_, _>>()?;
-        row("three MariaDB servers", external_server_gaps("mysql", members, kills).await?);
+        let members = SERVER_SITES.iter().map(|_| start_mariadb(install, server)).collect::<Result<_, _>>()?;
+        row("three MariaDB servers", measure_external_downtimes("mysql", members, kills).await?);
     }
     let mut members = vec![];
     for _ in SERVER_SITES {
         let mut server = Server::postgres(Some(options.bin), &["max_prepared_transactions=100"]).await?;
         members.extend(server.process.take().map(|process| (server.url("postgres"), process)));
     }
-    row("three PostgreSQL servers", external_server_gaps("postgres", members, kills).await?);
+    row("three PostgreSQL servers", measure_external_downtimes("postgres", members, kills).await?);
 
-    let mut nodes = nodes(options.memory).await?;
+    let mut nodes = start_cluster(options.memory).await?;
     let mut processes: Vec<Process> = nodes.iter_mut().filter_map(|node| node.process.take()).collect();
-    let others = [&nodes[1], &nodes[2], &nodes[0]];
-    row("three nodes", gaps(NODE_SITES, &mut processes, others, kills).await?);
+    let survivors = [&nodes[1], &nodes[2], &nodes[0]];
+    row("three nodes", measure_downtimes(NODE_SITES, &mut processes, survivors, kills).await?);
     table.note(format!(
         "{kills} kills each, with default settings. Downtime is the longest gap between two acknowledged \
 updates of one client, measured until another member is the leader."
@@ -57,7 +57,7 @@ updates of one client, measured until another member is the leader."
 }
 
 /// Measures write downtimes for a group whose members are external database servers, each given as a URL and a process.
-async fn external_server_gaps(
+async fn measure_external_downtimes(
     engine: &str,
     members: Vec<(String, Process)>,
     kills: u32,
@@ -68,12 +68,12 @@ async fn external_server_gaps(
         let create = format!("CREATE SITE {name} ENGINE {engine} OPTIONS (url '{url}')");
         retry_until_ok(async || query_values(&atoll, &create).await).await?;
     }
-    gaps(SERVER_SITES, &mut processes, [&atoll; 3], kills).await
+    measure_downtimes(SERVER_SITES, &mut processes, [&atoll; 3], kills).await
 }
 
 /// Kills the current leader `kills` times and returns each downtime in milliseconds. `survivors[i]` is the server to
 /// query while `sites[i]` is down.
-async fn gaps(
+async fn measure_downtimes(
     sites: [&str; 3],
     processes: &mut [Process],
     survivors: [&Server; 3],
@@ -81,7 +81,7 @@ async fn gaps(
 ) -> Result<Vec<f64>, BenchError> {
     let count_healthy = "SELECT count(*) FROM atoll.group_members WHERE role IN ('leader', 'follower') AND lag = 0";
     create_group(survivors[0], "kept", &sites.join(", "), "").await?;
-    let mut gaps = vec![];
+    let mut downtimes = vec![];
     for kill in 1..=kills {
         term::eprint_line(format_args!("quorum, failover: kill {kill} of {kills}"));
         for survivor in survivors {
@@ -95,42 +95,48 @@ async fn gaps(
         }
         // Randomize the time of the kill relative to the heartbeats.
         tokio::time::sleep(Duration::from_millis(rand::random_range(300..800))).await;
-        let leader = query_values(survivors[0], LEADER).await?.concat();
-        let at = sites.iter().position(|site| *site == leader).ok_or_else(|| unexpected("the group has no leader"))?;
-        gaps.push(gap(survivors[at], &leader, &mut processes[at]).await?.as_secs_f64() * 1e3);
+        let leader = query_values(survivors[0], LEADER_QUERY).await?.concat();
+        let leader_index =
+            sites.iter().position(|site| *site == leader).ok_or_else(|| unexpected("the group has no leader"))?;
+        downtimes.push(
+            measure_downtime(survivors[leader_index], &leader, &mut processes[leader_index]).await?.as_secs_f64() * 1e3,
+        );
     }
-    Ok(gaps)
+    Ok(downtimes)
 }
 
-async fn gap(atoll: &Server, leader: &str, process: &mut Process) -> Result<Duration, BenchError> {
+async fn measure_downtime(atoll: &Server, leader: &str, process: &mut Process) -> Result<Duration, BenchError> {
     let mut client = atoll.target.connect().await?;
-    client.query(WRITE).await?;
-    let killed = Instant::now();
+    client.query(UPDATE_QUERY).await?;
+    let killed_at = Instant::now();
     process.kill()?;
-    let (mut written, mut longest, mut is_replaced) = (killed, Duration::ZERO, false);
+    let (mut last_write_at, mut longest, mut is_replaced) = (killed_at, Duration::ZERO, false);
     loop {
-        match client.query(WRITE).await {
-            Err(error) if killed.elapsed() > WAIT_TIMEOUT => return Err(error.into()),
-            Ok(_) if killed.elapsed() > WAIT_TIMEOUT => {
+        match client.query(UPDATE_QUERY).await {
+            Err(error) if killed_at.elapsed() > WAIT_TIMEOUT => return Err(error.into()),
+            Ok(_) if killed_at.elapsed() > WAIT_TIMEOUT => {
                 return Err(unexpected(format!("{leader} is still the leader")));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(1)).await,
             Ok(_) => {
-                longest = longest.max(std::mem::replace(&mut written, Instant::now()).elapsed());
+                longest = longest.max(std::mem::replace(&mut last_write_at, Instant::now()).elapsed());
                 if is_replaced {
                     return Ok(longest);
                 }
                 // PostgreSQL's child processes may keep serving briefly after the kill.
-                let now =
-                    client.query(LEADER).await.ok().and_then(|found| Some(found.rows.first()?.get(0)?.into_owned()));
-                is_replaced = now.is_some_and(|now| now != leader);
+                let current_leader = client
+                    .query(LEADER_QUERY)
+                    .await
+                    .ok()
+                    .and_then(|result| Some(result.rows.first()?.get(0)?.into_owned()));
+                is_replaced = current_leader.is_some_and(|current_leader| current_leader != leader);
             }
         }
     }
 }
 
 /// Finds a program in `PATH` or `/usr/sbin`, where MariaDB's packages install the server.
-fn program(name: &str) -> Option<PathBuf> {
+fn find_program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .chain(["/usr/sbin".into()])
@@ -139,7 +145,7 @@ fn program(name: &str) -> Option<PathBuf> {
 }
 
 /// Starts a new MariaDB server with default settings, without waiting for it. Returns its URL and process.
-fn mariadb(install: &Path, server: &Path) -> Result<(String, Process), BenchError> {
+fn start_mariadb(install: &Path, server: &Path) -> Result<(String, Process), BenchError> {
     let (data, port, password) = (TempDir::with_prefix("atoll-bench-mariadb-")?, free_port()?, rand::random::<u64>());
     let account = postgres_user(data.path())?;
     let command = |program: &Path| {
@@ -152,9 +158,9 @@ fn mariadb(install: &Path, server: &Path) -> Result<(String, Process), BenchErro
         command.args(["--no-defaults", &format!("--datadir={}", data.path().join("data").display())]);
         command
     };
-    let made = command(install).arg("--skip-test-db").output()?;
-    if !made.status.success() {
-        let output = String::from_utf8_lossy(&made.stderr).into_owned();
+    let install_output = command(install).arg("--skip-test-db").output()?;
+    if !install_output.status.success() {
+        let output = String::from_utf8_lossy(&install_output.stderr).into_owned();
         return Err(BenchError::Program { program: install.display().to_string(), output });
     }
     let init = data.path().join("init.sql");

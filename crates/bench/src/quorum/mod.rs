@@ -10,7 +10,7 @@ mod writes;
 use std::path::Path;
 
 use super::BenchError;
-use super::local_cluster::{NODE_SITES, WAIT_TIMEOUT, check_count, nodes, query_values, retry_until_ok};
+use super::local_cluster::{NODE_SITES, WAIT_TIMEOUT, check_count, query_values, retry_until_ok, start_cluster};
 use super::pgbench::Options;
 use super::report::Table;
 use super::servers::Server;

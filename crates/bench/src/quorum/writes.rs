@@ -11,10 +11,10 @@ use futures::future::try_join_all;
 use tokio_postgres::{NoTls, Statement};
 
 use super::etcd::{self, Etcd};
-use super::{NODE_SITES, ROWS, create_group, create_table, nodes, query_values};
+use super::{NODE_SITES, ROWS, create_group, create_table, query_values, start_cluster};
 use crate::pgbench::Options;
 use crate::report::{Table, median, ratio};
-use crate::servers::{Server, processor_seconds};
+use crate::servers::{Server, process_cpu_seconds};
 use crate::{BenchError, unexpected};
 
 /// Number of clients in the throughput measurement.
@@ -69,28 +69,29 @@ pub struct RoundResult {
 }
 
 /// Measures writes from `clients` concurrent clients for the given duration.
-pub async fn measure_round(store: Store<'_>, clients: usize, span: Duration) -> Result<RoundResult, BenchError> {
+pub async fn measure_round(store: Store<'_>, clients: usize, duration: Duration) -> Result<RoundResult, BenchError> {
     let writers = try_join_all((0..clients).map(|_| Writer::connect(store))).await?;
-    let used = || processor_seconds(Some(std::process::id()));
-    let (started, used_before) = (Instant::now(), used());
-    let write = |(mut writer, first): (Writer, i32)| async move {
+    let cpu_time = || process_cpu_seconds(Some(std::process::id()));
+    let (started, cpu_time_before) = (Instant::now(), cpu_time());
+    let write = |(mut writer, first_key): (Writer, i32)| async move {
         let mut latencies = vec![];
-        for key in (first..ROWS).step_by(clients).cycle().take_while(|_| started.elapsed() < span) {
-            let (value, sent) = (format!("{:064x}", rand::random::<u64>()), Instant::now());
+        for key in (first_key..ROWS).step_by(clients).cycle().take_while(|_| started.elapsed() < duration) {
+            let (value, sent_at) = (format!("{:064x}", rand::random::<u64>()), Instant::now());
             writer.write(key, &value).await?;
-            latencies.push(sent.elapsed().as_secs_f64() * 1e3);
+            latencies.push(sent_at.elapsed().as_secs_f64() * 1e3);
         }
         Ok::<_, BenchError>(latencies)
     };
     let latencies = try_join_all(writers.into_iter().zip(0..).map(write)).await?.concat();
     let count = latencies.len() as f64;
-    let (per_second, client_us) = (count / started.elapsed().as_secs_f64(), (used() - used_before) * 1e6 / count);
+    let (per_second, client_us) =
+        (count / started.elapsed().as_secs_f64(), (cpu_time() - cpu_time_before) * 1e6 / count);
     Ok(RoundResult { latency_ms: median(&latencies), per_second, client_us })
 }
 
 /// Runs the write benchmark.
 pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError> {
-    let (etcd, nodes, sites) = (Etcd::start(etcd)?, nodes(options.memory).await?, NODE_SITES.join(", "));
+    let (etcd, nodes, sites) = (Etcd::start(etcd)?, start_cluster(options.memory).await?, NODE_SITES.join(", "));
     create_group(&nodes[0], "grouped", &sites, "").await?;
     create_table(&nodes[0], "copied", &format!("WITH (sites = '{sites}', replication = 'all')")).await?;
     let coordinator = query_values(&nodes[0], "SELECT node FROM atoll.nodes WHERE is_coordinator").await?.concat();
@@ -102,19 +103,19 @@ pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError
     if let Some(etcd) = &etcd {
         stores.push((format!("etcd {}", etcd.version), Store::Etcd(etcd.leader().await?)));
     }
-    let span = Duration::from_secs(options.seconds.into()) * 3 / 10;
-    let mut measured: Vec<Vec<[f64; 3]>> = vec![vec![]; stores.len()];
+    let duration = Duration::from_secs(options.seconds.into()) * 3 / 10;
+    let mut measurements: Vec<Vec<[f64; 3]>> = vec![vec![]; stores.len()];
     for round in 1..=options.rounds {
-        for ((name, store), measured) in stores.iter().zip(&mut measured) {
+        for ((name, store), measurements) in stores.iter().zip(&mut measurements) {
             term::eprint_line(format_args!("quorum, writes: round {round} of {}, {name}", options.rounds));
-            let (one, many) =
-                (measure_round(*store, 1, span).await?, measure_round(*store, THROUGHPUT_CLIENTS, span).await?);
-            measured.push([one.latency_ms, many.per_second, many.client_us]);
+            let (single_client, many_clients) =
+                (measure_round(*store, 1, duration).await?, measure_round(*store, THROUGHPUT_CLIENTS, duration).await?);
+            measurements.push([single_client.latency_ms, many_clients.per_second, many_clients.client_us]);
         }
     }
     let medians =
-        |rounds: &Vec<[f64; 3]>| [0, 1, 2].map(|at| median(&rounds.iter().map(|f| f[at]).collect::<Vec<_>>()));
-    let medians: Vec<[f64; 3]> = measured.iter().map(medians).collect();
+        |rounds: &Vec<[f64; 3]>| [0, 1, 2].map(|column| median(&rounds.iter().map(|f| f[column]).collect::<Vec<_>>()));
+    let medians: Vec<[f64; 3]> = measurements.iter().map(medians).collect();
     let mut table = Table::new(
         "Single-row writes with three replicas",
         &[
@@ -135,7 +136,7 @@ pub async fn run(options: &Options<'_>, etcd: &Path) -> Result<Table, BenchError
         ]);
     }
     table.note(format!(
-        "Median of {} alternating rounds of {span:.1?}. Each write stores 64 bytes under one of {} keys, with \
+        "Median of {} alternating rounds of {duration:.1?}. Each write stores 64 bytes under one of {} keys, with \
 a prepared UPDATE or a gRPC Put. Throughput uses {THROUGHPUT_CLIENTS} clients, each with a connection to the leader. \
 The clients share the CPUs with the three servers, and the last column shows their usage.",
         options.rounds,

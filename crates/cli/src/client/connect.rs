@@ -110,7 +110,7 @@ impl Target {
                 Address::Tcp(host, port) => {
                     let stream = TcpStream::connect((host.as_str(), *port)).await?;
                     stream.set_nodelay(true)?;
-                    self.encrypt(stream, host).await?
+                    self.negotiate_tls(stream, host).await?
                 }
                 Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
             })
@@ -123,7 +123,7 @@ impl Target {
     }
 
     /// Negotiates TLS if the server supports it and `sslmode` allows it.
-    async fn encrypt(&self, mut stream: TcpStream, host: &str) -> io::Result<Box<dyn Stream>> {
+    async fn negotiate_tls(&self, mut stream: TcpStream, host: &str) -> io::Result<Box<dyn Stream>> {
         let mode = self.config.get_ssl_mode();
         if mode == SslMode::Disable {
             return Ok(Box::new(stream));
@@ -264,16 +264,22 @@ fn cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), ToString::to_string)
 }
 
+/// Masks the password in a connection string, so that an error message can quote it.
 fn hide_password(url: &str) -> String {
-    let Some((head, tail)) = url.split_once("://") else {
-        return url.to_owned();
-    };
-    match tail.split_once('@') {
-        Some((user, host)) if user.contains(':') => {
-            format!("{head}://{}:***@{host}", user.split(':').next().unwrap_or_default())
-        }
+    // The string is invalid, so the end of a `password` value is not known. Everything after the key is omitted.
+    let mut shown = match url.find("password") {
+        Some(start) if url[start..].contains('=') => format!("{}password=***", &url[..start]),
         _ => url.to_owned(),
+    };
+    if let Some((scheme, rest)) = url.split_once("://")
+        && let Some((credentials, address)) = rest.rsplit_once('@')
+        && let Some((user, _)) = credentials.split_once(':')
+        && !user.contains(['/', '?'])
+    {
+        let address = if credentials.contains("password=") { String::new() } else { hide_password(address) };
+        shown = format!("{scheme}://{user}:***@{address}");
     }
+    shown
 }
 
 #[cfg(test)]
@@ -294,5 +300,18 @@ mod tests {
     fn invalid_url_error_hides_password() {
         let error = Target::parse("postgres://ada:secret@h/db?nonsense=1").expect_err("an unknown option").to_string();
         assert!(!error.contains("secret"), "{error}");
+    }
+
+    #[test]
+    fn hides_password_in_every_form_of_connection_string() {
+        for (url, shown) in [
+            ("postgres://app:se@cret@db/x?sslmode=no", "postgres://app:***@db/x?sslmode=no"),
+            ("postgres://app@db:5433/x?password=secret&sslmode=no", "postgres://app@db:5433/x?password=***"),
+            ("postgres://db:5433/x?password=se@cret", "postgres://db:***@"),
+            ("host=db password = 'se cret' port=x", "host=db password=***"),
+            ("postgres://app@db/x", "postgres://app@db/x"),
+        ] {
+            assert_eq!(hide_password(url), shown);
+        }
     }
 }

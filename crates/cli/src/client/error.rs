@@ -123,13 +123,13 @@ impl fmt::Display for ServerError {
 
 /// Returns the line number, line text and column of a 1-based character position.
 fn locate(statement: &str, position: usize) -> Option<(usize, &str, usize)> {
-    let mut left = position.checked_sub(1)?;
+    let mut remaining = position.checked_sub(1)?;
     for (i, line) in statement.split('\n').enumerate() {
         let length = line.chars().count();
-        if left <= length {
-            return Some((i + 1, line, left));
+        if remaining <= length {
+            return Some((i + 1, line, remaining));
         }
-        left -= length + 1;
+        remaining -= length + 1;
     }
     None
 }

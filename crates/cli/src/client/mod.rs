@@ -55,17 +55,17 @@ pub struct Row {
 impl Row {
     fn decode(buffer: Bytes) -> io::Result<Self> {
         let truncated = || io::Error::new(io::ErrorKind::InvalidData, "truncated DataRow message");
-        let (mut at, mut fields) = (0usize, Vec::new());
-        while at < buffer.len() {
-            let length = buffer.get(at..at + 4).and_then(|b| b.try_into().ok()).ok_or_else(truncated)?;
-            at += 4;
+        let (mut offset, mut fields) = (0usize, Vec::new());
+        while offset < buffer.len() {
+            let length = buffer.get(offset..offset + 4).and_then(|b| b.try_into().ok()).ok_or_else(truncated)?;
+            offset += 4;
             match usize::try_from(i32::from_be_bytes(length)) {
                 Err(_) => fields.push(None),
                 Ok(length) => {
-                    let end = at.checked_add(length).filter(|end| *end <= buffer.len()).ok_or_else(truncated)?;
+                    let end = offset.checked_add(length).filter(|end| *end <= buffer.len()).ok_or_else(truncated)?;
                     // The offsets fit in `u32`, because the length field limits a message to less than 4 GiB.
-                    fields.push(Some((at as u32, end as u32)));
-                    at = end;
+                    fields.push(Some((offset as u32, end as u32)));
+                    offset = end;
                 }
             }
         }
@@ -141,7 +141,7 @@ pub struct Client {
     output: BytesMut,
     parameters: BTreeMap<String, String>,
     cancel: Option<CancelToken>,
-    transaction: u8,
+    transaction_status: u8,
 }
 
 impl Client {
@@ -152,7 +152,7 @@ impl Client {
             output: BytesMut::with_capacity(WRITE_BUFFER),
             parameters: BTreeMap::new(),
             cancel: None,
-            transaction: b'I',
+            transaction_status: b'I',
         }
     }
 
@@ -167,8 +167,8 @@ impl Client {
     }
 
     /// Returns the transaction status: `I` for idle, `T` for in a transaction, `E` for failed.
-    pub fn transaction(&self) -> char {
-        char::from(self.transaction)
+    pub fn transaction_status(&self) -> char {
+        char::from(self.transaction_status)
     }
 
     /// Sends statements. Call [`Self::next`] until [`Event::Ready`] to read the results.
@@ -196,7 +196,7 @@ impl Client {
                 Message::CopyData(body) => Event::CopyData(body.into_bytes()),
                 Message::CopyDone => Event::CopyDone,
                 Message::ReadyForQuery(body) => {
-                    self.transaction = body.status();
+                    self.transaction_status = body.status();
                     Event::Ready
                 }
                 Message::ParameterStatus(body) => {
@@ -269,7 +269,7 @@ impl Client {
     }
 
     async fn collect_result(&mut self) -> Result<QueryResult, ClientError> {
-        let (mut result, mut failed) = (QueryResult::default(), None);
+        let (mut result, mut error_response) = (QueryResult::default(), None);
         loop {
             match self.next().await? {
                 Event::Columns(columns) => {
@@ -278,9 +278,9 @@ impl Client {
                 }
                 Event::Row(row) => result.rows.push(row),
                 Event::Complete(tag) => result.tag = tag,
-                Event::Error(error) => failed = Some(error),
+                Event::Error(error) => error_response = Some(error),
                 Event::CopyIn => self.copy_fail("COPY FROM STDIN is not expected here").await?,
-                Event::Ready => return failed.map_or(Ok(result), |error| Err(error.into())),
+                Event::Ready => return error_response.map_or(Ok(result), |error| Err(error.into())),
                 _ => {}
             }
         }

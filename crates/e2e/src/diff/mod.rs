@@ -10,7 +10,7 @@ mod schema;
 mod shorten;
 mod write;
 
-use crate::compare::{Kind, format_row, same_rows};
+use crate::compare::{ColumnKind, format_row, same_rows};
 use crate::rng::Rng;
 use crate::server::Server;
 use crate::wire::{Client, Error, Reply};
@@ -24,7 +24,7 @@ pub struct Statement {
     /// The text for PostgreSQL.
     pub sql: String,
     /// The statements to run on Atoll instead of `sql`, such as a `CREATE TABLE` followed by its partitions.
-    pub atoll: Option<Vec<String>>,
+    pub atoll_statements: Option<Vec<String>>,
     /// The parameter values in text format.
     pub parameters: Option<Vec<Option<String>>>,
     /// True if the row order is deterministic.
@@ -34,8 +34,8 @@ pub struct Statement {
 }
 
 impl Statement {
-    fn plain(sql: impl Into<String>) -> Self {
-        Statement { sql: sql.into(), atoll: None, parameters: None, ordered: false, rolled_back: false }
+    fn from_sql(sql: impl Into<String>) -> Self {
+        Statement { sql: sql.into(), atoll_statements: None, parameters: None, ordered: false, rolled_back: false }
     }
 
     fn run(&self, client: &mut Client, dialect: Dialect) -> Result<Reply, Error> {
@@ -49,7 +49,7 @@ impl Statement {
     }
 
     fn send(&self, client: &mut Client, dialect: Dialect) -> Result<Reply, Error> {
-        match (&self.parameters, &self.atoll, dialect) {
+        match (&self.parameters, &self.atoll_statements, dialect) {
             (Some(parameters), ..) => {
                 let parameters: Vec<Option<&str>> = parameters.iter().map(Option::as_deref).collect();
                 client.execute(&self.sql, &parameters)
@@ -64,7 +64,7 @@ impl Statement {
 
 impl fmt::Display for Statement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.atoll {
+        match &self.atoll_statements {
             Some(statements) => write!(f, "{};", statements.join(";\n"))?,
             None if self.rolled_back => write!(f, "BEGIN; {}; ROLLBACK;", self.sql)?,
             None => write!(f, "{};", self.sql)?,
@@ -131,24 +131,25 @@ impl Program {
         let mut statements = schema.create(&mut rng);
         for table in 0..schema.tables.len() {
             // Insert rows one at a time where they can be rejected, because one bad row fails the whole statement.
-            let (times, rows) = if schema.tables[table].needs_parent { (20, 1) } else { (rng.between(1, 3), 12) };
-            for _ in 0..times {
+            let (insert_count, rows) =
+                if schema.tables[table].needs_parent { (20, 1) } else { (rng.between(1, 3), 12) };
+            for _ in 0..insert_count {
                 statements.push(write::insert(&mut rng, &schema, table, rows));
             }
         }
-        let mut open = false;
+        let mut in_transaction = false;
         for _ in 0..40 {
             match rng.below(100) {
                 0..=59 => statements.push(query::query(&mut rng, &schema)),
                 60..=89 => statements.push(write::write(&mut rng, &schema)),
-                _ => statements.extend(write::control(&mut rng, &mut open)),
+                _ => statements.extend(write::transaction_control(&mut rng, &mut in_transaction)),
             }
         }
-        if open {
-            statements.push(Statement::plain("COMMIT"));
+        if in_transaction {
+            statements.push(Statement::from_sql("COMMIT"));
         }
         // The final table contents must match too.
-        statements.extend(schema.tables.iter().map(|t| Statement::plain(format!("SELECT * FROM {}", t.name))));
+        statements.extend(schema.tables.iter().map(|t| Statement::from_sql(format!("SELECT * FROM {}", t.name))));
         Program { statements, is_reducible: false }
     }
 }
@@ -157,116 +158,121 @@ impl Program {
 #[derive(Debug)]
 pub struct Difference {
     /// The index in the program of the statement whose results differ.
-    pub at: usize,
+    pub statement_index: usize,
     /// The results from both servers.
-    pub text: String,
+    pub description: String,
 }
 
 /// Statistics of a run without differences.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Tally {
+pub struct RunStats {
     /// Statements with the same result on both servers.
-    pub same: usize,
+    pub matching: usize,
     /// Statements that failed on both servers with the same error class. They also count as matching.
-    pub failed: usize,
+    pub failed_on_both: usize,
     /// Statements that Atoll rejects as unsupported (0A000), which are not sent to PostgreSQL. Also counts valid
     /// statements that Atoll wrongly rejects as invalid.
     pub unsupported: usize,
 }
 
-impl Tally {
+impl RunStats {
     /// Adds the counts of another run.
-    pub fn add(&mut self, other: Tally) {
-        self.same += other.same;
-        self.failed += other.failed;
+    pub fn add(&mut self, other: RunStats) {
+        self.matching += other.matching;
+        self.failed_on_both += other.failed_on_both;
         self.unsupported += other.unsupported;
     }
 }
 
 /// The two servers to compare.
 #[derive(Clone, Copy)]
-pub struct Pair<'a> {
+pub struct ServerPair<'a> {
     /// The reference server.
-    pub original: &'a dyn Server,
+    pub reference: &'a dyn Server,
     /// The server under test.
-    pub tested: &'a dyn Server,
+    pub under_test: &'a dyn Server,
     /// The dialect of the server under test.
     pub dialect: Dialect,
 }
 
-impl fmt::Debug for Pair<'_> {
+impl fmt::Debug for ServerPair<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} and {}", self.original.url(), self.tested.url())
+        write!(f, "{} and {}", self.reference.url(), self.under_test.url())
     }
 }
 
-impl Pair<'_> {
+impl ServerPair<'_> {
     /// Runs a program on both servers. Drops the tables of any earlier program first, and leaves the new tables in
     /// place.
     ///
     /// # Errors
     /// Returns the first difference between the servers.
-    pub fn run(&self, program: &Program) -> Result<Tally, Difference> {
+    pub fn run(&self, program: &Program) -> Result<RunStats, Difference> {
         let connect = |server: &dyn Server, name: &str| {
-            server.connect().map_err(|e| Difference { at: 0, text: format!("could not connect to {name}: {e}") })
+            server.connect().map_err(|e| Difference {
+                statement_index: 0,
+                description: format!("could not connect to {name}: {e}"),
+            })
         };
-        let mut original = connect(self.original, "PostgreSQL")?;
-        let mut tested = connect(self.tested, "Atoll")?;
-        for client in [&mut original, &mut tested] {
+        let mut reference = connect(self.reference, "PostgreSQL")?;
+        let mut under_test = connect(self.under_test, "Atoll")?;
+        for client in [&mut reference, &mut under_test] {
             // Drop children first, because a co-located table depends on its parent.
             for table in TABLES.iter().rev() {
                 client
                     .query(&format!("DROP TABLE IF EXISTS {table}"))
-                    .map_err(|e| Difference { at: 0, text: format!("DROP TABLE {table}: {e}") })?;
+                    .map_err(|e| Difference { statement_index: 0, description: format!("DROP TABLE {table}: {e}") })?;
             }
         }
         let trace = std::env::var_os("ATOLL_DIFF_TRACE").is_some();
-        let mut tally = Tally::default();
-        for (at, statement) in program.statements.iter().enumerate() {
-            let found = statement.run(&mut tested, self.dialect);
-            if let Err(Error::Sql { sqlstate, .. }) = &found
+        let mut stats = RunStats::default();
+        for (statement_index, statement) in program.statements.iter().enumerate() {
+            let actual = statement.run(&mut under_test, self.dialect);
+            if let Err(Error::Sql { sqlstate, .. }) = &actual
                 && sqlstate == "0A000"
             {
-                tally.unsupported += 1;
-                if tested.transaction_status() == 'E' {
-                    let _ = (tested.query("ROLLBACK"), original.query("ROLLBACK"));
+                stats.unsupported += 1;
+                if under_test.transaction_status() == 'E' {
+                    let _ = (under_test.query("ROLLBACK"), reference.query("ROLLBACK"));
                 }
                 continue;
             }
-            let expected = statement.run(&mut original, Dialect::PostgreSql);
+            let expected = statement.run(&mut reference, Dialect::PostgreSql);
             if trace {
                 println!("{statement}\n-- {}", expected.as_ref().map_or_else(ToString::to_string, |r| r.tag.clone()));
             }
             // The planner rejects some unsupported queries with errors that suggest that the query is invalid.
-            if program.is_reducible && expected.is_ok() && found.as_ref().is_err_and(is_rejection) {
-                tally.unsupported += 1;
+            if program.is_reducible && expected.is_ok() && actual.as_ref().is_err_and(is_rejection) {
+                stats.unsupported += 1;
                 continue;
             }
-            if let Some(text) = difference(&expected, &found, statement.ordered) {
-                return Err(Difference { at, text });
+            if let Some(description) = describe_difference(&expected, &actual, statement.ordered) {
+                return Err(Difference { statement_index, description });
             }
-            tally.same += 1;
-            tally.failed += usize::from(expected.is_err());
+            stats.matching += 1;
+            stats.failed_on_both += usize::from(expected.is_err());
         }
-        Ok(tally)
+        Ok(stats)
     }
 
     /// Minimizes a failing program by removing statements, and parts of the last statement, while the difference
     /// remains. The number of runs is bounded.
     pub fn shrink(&self, program: &Program, difference: Difference) -> (Program, Difference) {
         let (mut best, mut difference) = (program.clone(), difference);
-        best.statements.truncate(difference.at + 1);
-        let (mut runs, mut chunk) = (120, best.statements.len() / 2);
+        best.statements.truncate(difference.statement_index + 1);
+        let (mut remaining_runs, mut chunk) = (120, best.statements.len() / 2);
         while chunk > 0 {
             let mut from = 0;
             // Keep the last statement, which shows the difference.
-            while from + chunk < best.statements.len() && runs > 0 {
-                runs -= 1;
+            while from + chunk < best.statements.len() && remaining_runs > 0 {
+                remaining_runs -= 1;
                 let mut candidate = best.clone();
                 candidate.statements.drain(from..from + chunk);
                 match self.run(&candidate) {
                     // Ignore a new difference caused by removing a required statement, such as a `CREATE TABLE`.
-                    Err(d) if d.at + 1 == candidate.statements.len() && !d.text.contains("42P01") => {
+                    Err(d)
+                        if d.statement_index + 1 == candidate.statements.len() && !d.description.contains("42P01") =>
+                    {
                         (best, difference) = (candidate, d);
                     }
                     _ => from += chunk,
@@ -274,7 +280,7 @@ impl Pair<'_> {
             }
             chunk /= 2;
         }
-        if best.is_reducible { shorten::last_statement(self, best, difference) } else { (best, difference) }
+        if best.is_reducible { shorten::minimize_last_statement(self, best, difference) } else { (best, difference) }
     }
 }
 
@@ -282,7 +288,11 @@ fn is_rejection(error: &Error) -> bool {
     matches!(error, Error::Sql { sqlstate, .. } if sqlstate.starts_with("42") || sqlstate == "XX000")
 }
 
-fn difference(expected: &Result<Reply, Error>, found: &Result<Reply, Error>, ordered: bool) -> Option<String> {
+fn describe_difference(
+    expected: &Result<Reply, Error>,
+    actual: &Result<Reply, Error>,
+    ordered: bool,
+) -> Option<String> {
     let text = |result: &Result<Reply, Error>| match result {
         Err(e) => format!("  {e}"),
         Ok(reply) => {
@@ -292,23 +302,26 @@ fn difference(expected: &Result<Reply, Error>, found: &Result<Reply, Error>, ord
             }
             let (n, more) = (rows.len(), if rows.len() > 40 { "\n  ..." } else { "" });
             rows.truncate(40);
-            let kinds: String = reply.columns.iter().flatten().map(|c| Kind::of(c.type_oid).letter()).collect();
+            let kinds: String = reply.columns.iter().flatten().map(|c| ColumnKind::of(c.type_oid).letter()).collect();
             format!("  {} ({n} rows of {kinds})\n  {}{more}", reply.tag, rows.join("\n  "))
         }
     };
-    let same = match (expected, found) {
+    let same = match (expected, actual) {
         // Compare only the error class, because the servers may run the checks within a class in a different order.
         (Err(Error::Sql { sqlstate: a, .. }), Err(Error::Sql { sqlstate: b, .. })) => a.get(..2) == b.get(..2),
         (Ok(a), Ok(b)) => {
             let columns = |r: &Reply| r.columns.as_ref().map(Vec::len);
             // Compare integers numerically too. Whether a sum is a bigint or a numeric is covered by the test scripts.
-            let kinds: Vec<Kind> = (a.columns.iter().flatten())
-                .map(|c| if Kind::of(c.type_oid) == Kind::Text { Kind::Text } else { Kind::Real })
-                .collect();
+            let kinds: Vec<ColumnKind> =
+                (a.columns.iter().flatten())
+                    .map(|c| {
+                        if ColumnKind::of(c.type_oid) == ColumnKind::Text { ColumnKind::Text } else { ColumnKind::Real }
+                    })
+                    .collect();
             let rows = |r: &Reply| r.rows.iter().map(format_row).collect::<Vec<_>>();
             a.tag == b.tag && columns(a) == columns(b) && same_rows(&kinds, &rows(a), &rows(b), ordered)
         }
         _ => false,
     };
-    (!same).then(|| format!("PostgreSQL:\n{}\nAtoll:\n{}", text(expected), text(found)))
+    (!same).then(|| format!("PostgreSQL:\n{}\nAtoll:\n{}", text(expected), text(actual)))
 }

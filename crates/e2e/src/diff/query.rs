@@ -14,10 +14,10 @@ fn any_column<'a>(rng: &mut Rng, schema: &'a Schema, scope: &Scope) -> (String, 
     (format!("{alias}.{}", column.name), column)
 }
 
-fn column_of(rng: &mut Rng, schema: &Schema, scope: &Scope, fits: impl Fn(Ty) -> bool) -> String {
+fn column_of(rng: &mut Rng, schema: &Schema, scope: &Scope, accepts_type: impl Fn(Ty) -> bool) -> String {
     for _ in 0..20 {
         let (name, column) = any_column(rng, schema, scope);
-        if fits(column.ty) {
+        if accepts_type(column.ty) {
             return name;
         }
     }
@@ -76,16 +76,18 @@ pub fn predicate(rng: &mut Rng, schema: &Schema, scope: &Scope, depth: usize) ->
         10 if depth > 0 => {
             let table = rng.below(schema.tables.len());
             let inner = format!("q{depth}");
-            let inside = predicate(rng, schema, &[(inner.clone(), table)], 0);
+            let inner_predicate = predicate(rng, schema, &[(inner.clone(), table)], 0);
             let key = column_of(rng, schema, scope, |t| t == Ty::Int);
             let table = &schema.tables[table].name;
             match rng.below(4) {
-                0 => format!("{key} IN (SELECT {inner}.id FROM {table} {inner} WHERE {inside})"),
+                0 => format!("{key} IN (SELECT {inner}.id FROM {table} {inner} WHERE {inner_predicate})"),
                 1 => {
-                    format!("{key} NOT IN (SELECT {inner}.id FROM {table} {inner} WHERE {inside})")
+                    format!("{key} NOT IN (SELECT {inner}.id FROM {table} {inner} WHERE {inner_predicate})")
                 }
-                2 => format!("EXISTS (SELECT 1 FROM {table} {inner} WHERE {inner}.id = {key} AND {inside})"),
-                _ => format!("NOT EXISTS (SELECT 1 FROM {table} {inner} WHERE {inner}.ref = {key} AND {inside})"),
+                2 => format!("EXISTS (SELECT 1 FROM {table} {inner} WHERE {inner}.id = {key} AND {inner_predicate})"),
+                _ => format!(
+                    "NOT EXISTS (SELECT 1 FROM {table} {inner} WHERE {inner}.ref = {key} AND {inner_predicate})"
+                ),
             }
         }
         _ => {
@@ -153,13 +155,14 @@ fn from(rng: &mut Rng, schema: &Schema) -> (String, Vec<(String, usize)>) {
         let table = rng.below(schema.tables.len());
         let join = rng.pick(&["JOIN", "JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"]);
         let (left, _) = rng.pick(&scope).clone();
-        let (own, other) = (*rng.pick(&["id", "ref"]), *rng.pick(&["id", "ref"]));
-        let mut condition = format!("{alias}.{own} = {left}.{other}");
+        let (right_column, other) = (*rng.pick(&["id", "ref"]), *rng.pick(&["id", "ref"]));
+        let mut condition = format!("{alias}.{right_column} = {left}.{other}");
         // PostgreSQL supports FULL JOIN only with equality conditions.
         if *join != "FULL JOIN" && rng.chance(25) {
-            let both = [(alias.to_string(), table), (left, scope[0].1)];
-            let both = if both[1].0 == scope[0].0 { &both[..] } else { &both[..1] };
-            condition = format!("{condition} AND {}", predicate(rng, schema, both, 0));
+            let condition_scope = [(alias.to_string(), table), (left, scope[0].1)];
+            let condition_scope =
+                if condition_scope[1].0 == scope[0].0 { &condition_scope[..] } else { &condition_scope[..1] };
+            condition = format!("{condition} AND {}", predicate(rng, schema, condition_scope, 0));
         }
         text = format!("{text} {join} {} {alias} ON {condition}", schema.tables[table].name);
         scope.push((alias.to_string(), table));
@@ -168,7 +171,7 @@ fn from(rng: &mut Rng, schema: &Schema) -> (String, Vec<(String, usize)>) {
 }
 
 /// Generates an ORDER BY over all columns, which makes the order deterministic, with an optional LIMIT and OFFSET.
-fn order(rng: &mut Rng, columns: usize) -> String {
+fn order_by_clause(rng: &mut Rng, columns: usize) -> String {
     let mut positions: Vec<usize> = (1..=columns).collect();
     for i in (1..positions.len()).rev() {
         positions.swap(i, rng.below(i + 1));
@@ -245,10 +248,10 @@ pub fn query(rng: &mut Rng, schema: &Schema) -> Statement {
         }
         8 => {
             let inner = rng.below(schema.tables.len());
-            let inside = predicate(rng, schema, &[("s".to_string(), inner)], 1);
+            let inner_predicate = predicate(rng, schema, &[("s".to_string(), inner)], 1);
             let (table, key) = (&schema.tables[inner].name, column_of(rng, schema, &scope, |t| t == Ty::Int));
             let function = rng.pick(&["count(*)", "max(s.ref)", "sum(s.id)"]);
-            let scalar = format!("(SELECT {function} FROM {table} s WHERE s.ref = {key} AND {inside})");
+            let scalar = format!("(SELECT {function} FROM {table} s WHERE s.ref = {key} AND {inner_predicate})");
             (format!("SELECT {key}, {scalar} FROM {from}{filter}"), 2)
         }
         _ => {
@@ -263,7 +266,7 @@ pub fn query(rng: &mut Rng, schema: &Schema) -> Statement {
     };
     let ordered = rng.chance(40);
     if ordered {
-        sql += &order(rng, columns);
+        sql += &order_by_clause(rng, columns);
     }
-    Statement { ordered, ..Statement::plain(sql) }
+    Statement { ordered, ..Statement::from_sql(sql) }
 }

@@ -52,7 +52,7 @@ pub struct Table {
     /// The columns, starting with those of the primary key.
     pub columns: Vec<Column>,
     /// Number of primary key columns, or 0 if there is no primary key.
-    pub key: usize,
+    pub key_len: usize,
     fragmentation: Fragmentation,
     replicated: bool,
     /// True if rows are placed by looking up their parent row, which a foreign key then requires to exist.
@@ -102,12 +102,16 @@ impl Schema {
                 let key = rng.below(2);
                 let mut names = vec!["id", "ref"];
                 names.extend(["x", "y", "z"].into_iter().filter(|_| rng.chance(50)));
-                let column = |(at, name): (usize, &str)| Column { name: name.into(), ty: Ty::Int, not_null: at < key };
+                let column = |(column_index, name): (usize, &str)| Column {
+                    name: name.into(),
+                    ty: Ty::Int,
+                    not_null: column_index < key,
+                };
                 Table::with_random_placement(rng, n, key, names.into_iter().enumerate().map(column).collect())
             })
             .collect();
         // Co-location requires that the referencing value alone determines the parent row's fragment.
-        let can_co_locate = tables[0].key == 1 && tables[0].is_placed_by_reference();
+        let can_co_locate = tables[0].key_len == 1 && tables[0].is_placed_by_reference();
         for table in &mut tables {
             if matches!(table.fragmentation, Fragmentation::Colocated) && !can_co_locate {
                 table.fragmentation = Fragmentation::None;
@@ -121,11 +125,11 @@ impl Schema {
     pub fn create(&self, rng: &mut Rng) -> Vec<Statement> {
         let mut statements = Vec::new();
         for table in &self.tables {
-            let (plain, atoll) = table.create(rng);
-            statements.push(Statement { atoll: Some(atoll), ..Statement::plain(plain) });
+            let (base_sql, atoll) = table.create(rng);
+            statements.push(Statement { atoll_statements: Some(atoll), ..Statement::from_sql(base_sql) });
             for (n, (unique, column)) in table.indexes.iter().enumerate() {
                 let (unique, name) = (if *unique { "UNIQUE " } else { "" }, &table.name);
-                statements.push(Statement::plain(format!(
+                statements.push(Statement::from_sql(format!(
                     "CREATE {unique}INDEX {name}_i{n} ON {name} ({})",
                     table.columns[*column].name
                 )));
@@ -138,7 +142,7 @@ impl Schema {
 impl Table {
     /// Returns true if the column has a unique index.
     pub fn is_unique(&self, column: &str) -> bool {
-        self.indexes.iter().any(|(unique, at)| *unique && self.columns[*at].name == column)
+        self.indexes.iter().any(|(unique, column_index)| *unique && self.columns[*column_index].name == column)
     }
 
     /// Returns true if the table is not list- or range-fragmented on a column other than `id` or `ref`. A co-located
@@ -168,7 +172,7 @@ impl Table {
     }
 
     /// Generates the fragmentation and indexes for a table with the given columns.
-    fn with_random_placement(rng: &mut Rng, n: i64, key: usize, columns: Vec<Column>) -> Self {
+    fn with_random_placement(rng: &mut Rng, n: i64, key_len: usize, columns: Vec<Column>) -> Self {
         let splittable: Vec<usize> = (0..columns.len())
             .filter(|c| matches!(columns[*c].ty, Ty::Int | Ty::Big | Ty::Text | Ty::Date | Ty::Bool))
             .collect();
@@ -178,7 +182,7 @@ impl Table {
             1..=3 => Fragmentation::List { column },
             4..=5 if columns[column].ty != Ty::Bool => Fragmentation::Range { column },
             6..=7 if n > 0 => Fragmentation::Colocated,
-            _ if key > 0 => Fragmentation::Hash { fragments: rng.between(2, 7) },
+            _ if key_len > 0 => Fragmentation::Hash { fragments: rng.between(2, 7) },
             _ => Fragmentation::None,
         };
         let replicated = matches!(fragmentation, Fragmentation::None) && rng.chance(60);
@@ -188,7 +192,7 @@ impl Table {
                 indexes.push((rng.chance(15), c));
             }
         }
-        Table { name: format!("t{n}"), columns, key, fragmentation, replicated, needs_parent: false, indexes }
+        Table { name: format!("t{n}"), columns, key_len, fragmentation, replicated, needs_parent: false, indexes }
     }
 
     /// Returns the CREATE statement for PostgreSQL, and the statements for Atoll.
@@ -196,30 +200,30 @@ impl Table {
         let mut items: Vec<String> = (self.columns.iter())
             .map(|c| format!("{} {}{}", c.name, c.ty.sql(), if c.not_null { " NOT NULL" } else { "" }))
             .collect();
-        if self.key > 0 {
-            let key: Vec<&str> = self.columns[..self.key].iter().map(|c| c.name.as_str()).collect();
+        if self.key_len > 0 {
+            let key: Vec<&str> = self.columns[..self.key_len].iter().map(|c| c.name.as_str()).collect();
             items.push(format!("PRIMARY KEY ({})", key.join(", ")));
         }
-        let (name, plain) = (&self.name, format!("CREATE TABLE {} ({})", self.name, items.join(", ")));
-        let original = if self.needs_parent {
+        let (name, base_sql) = (&self.name, format!("CREATE TABLE {} ({})", self.name, items.join(", ")));
+        let postgres_sql = if self.needs_parent {
             format!("CREATE TABLE {name} ({}, FOREIGN KEY (ref) REFERENCES t0 (id))", items.join(", "))
         } else {
-            plain.clone()
+            base_sql.clone()
         };
         let column = |c: usize| &self.columns[c];
         let atoll = match self.fragmentation {
             Fragmentation::None if self.replicated => {
-                vec![format!("{plain} WITH (sites = 's1, s2, s3', replication = 'all')")]
+                vec![format!("{base_sql} WITH (sites = 's1, s2, s3', replication = 'all')")]
             }
-            Fragmentation::None => vec![plain.clone()],
+            Fragmentation::None => vec![base_sql.clone()],
             Fragmentation::Hash { fragments } => {
-                vec![format!("{plain} PARTITION BY HASH (id) WITH (fragments = {fragments}, sites = 's1, s2, s3')")]
+                vec![format!("{base_sql} PARTITION BY HASH (id) WITH (fragments = {fragments}, sites = 's1, s2, s3')")]
             }
             Fragmentation::Colocated => {
-                vec![format!("{plain} WITH (colocate_with = 't0', colocate_on = 'ref')")]
+                vec![format!("{base_sql} WITH (colocate_with = 't0', colocate_on = 'ref')")]
             }
             Fragmentation::List { column: c } => {
-                let mut statements = vec![format!("{plain} PARTITION BY LIST ({})", column(c).name)];
+                let mut statements = vec![format!("{base_sql} PARTITION BY LIST ({})", column(c).name)];
                 let mut values: Vec<String> = (0..20).map(|_| literal(rng, column(c).ty)).collect();
                 values.sort();
                 values.dedup();
@@ -244,7 +248,7 @@ impl Table {
                     _ => ("7", "14"),
                 };
                 vec![
-                    format!("{plain} PARTITION BY RANGE ({})", column(c).name),
+                    format!("{base_sql} PARTITION BY RANGE ({})", column(c).name),
                     format!(
                         "CREATE TABLE {name}_p1 PARTITION OF {name} FOR VALUES FROM (MINVALUE) TO ({low}) TABLESPACE s1"
                     ),
@@ -255,6 +259,6 @@ impl Table {
                 ]
             }
         };
-        (original, atoll)
+        (postgres_sql, atoll)
     }
 }

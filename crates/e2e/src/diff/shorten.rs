@@ -2,56 +2,63 @@
 //!
 //! The text is cut without parsing. PostgreSQL rejects candidates that are no longer valid SQL.
 
-use super::{Dialect, Difference, Pair, Program, Statement, difference};
+use super::{Dialect, Difference, Program, ServerPair, Statement, describe_difference};
 use crate::wire::{Client, Error, Reply};
 
 /// Maximum number of candidates to try.
 const MAX_ATTEMPTS: usize = 4000;
 
 /// Minimizes the last statement of a program, unless that statement makes persistent changes.
-pub fn last_statement(pair: &Pair<'_>, mut program: Program, found: Difference) -> (Program, Difference) {
+pub fn minimize_last_statement(
+    pair: &ServerPair<'_>,
+    mut program: Program,
+    original_difference: Difference,
+) -> (Program, Difference) {
     let is_repeatable = |s: &mut Statement| s.rolled_back || s.sql.contains("SELECT");
-    let Some(last) = program.statements.pop_if(is_repeatable) else { return (program, found) };
+    let Some(last) = program.statements.pop_if(is_repeatable) else { return (program, original_difference) };
     let shorter = pair.run(&program).ok().and_then(|_| shorten(pair, &last));
-    let (last, text) = shorter.unwrap_or((last, found.text));
+    let (last, description) = shorter.unwrap_or((last, original_difference.description));
     program.statements.push(last);
-    (program, Difference { at: found.at, text })
+    (program, Difference { statement_index: original_difference.statement_index, description })
 }
 
-fn shorten(pair: &Pair<'_>, statement: &Statement) -> Option<(Statement, String)> {
-    let mut clients = (pair.original.connect().ok()?, pair.tested.connect().ok()?);
+fn shorten(pair: &ServerPair<'_>, statement: &Statement) -> Option<(Statement, String)> {
+    let mut clients = (pair.reference.connect().ok()?, pair.under_test.connect().ok()?);
     let mut attempts = 0;
-    let mut try_candidate = |words: &[String]| {
+    let mut try_candidate = |tokens: &[String]| {
         attempts += 1;
         // A reduced query may no longer have a deterministic order.
-        let shorter = Statement { sql: text(words), ordered: false, ..statement.clone() };
-        let (kind, results) = differ(&mut clients, pair.dialect, &shorter).filter(|_| attempts < MAX_ATTEMPTS)?;
-        Some((kind, shorter, results))
+        let shorter = Statement { sql: join_tokens(tokens), ordered: false, ..statement.clone() };
+        let (signature, results) =
+            run_and_compare(&mut clients, pair.dialect, &shorter).filter(|_| attempts < MAX_ATTEMPTS)?;
+        Some((signature, shorter, results))
     };
-    let mut words = words(&statement.sql);
-    let (kind, mut best, mut results) = try_candidate(&words)?;
+    let mut tokens = tokenize(&statement.sql);
+    let (signature, mut best, mut results) = try_candidate(&tokens)?;
     loop {
-        let before = words.len();
+        let before = tokens.len();
         for length in (1..=before).rev() {
             let mut from = 0;
-            while from + length <= words.len() {
-                let part = &words[from..from + length];
+            while from + length <= tokens.len() {
+                let part = &tokens[from..from + length];
                 // Remove either the whole part or only its first and last tokens, which are usually parentheses.
                 let inside = if length > 2 { &part[1..length - 1] } else { &[] };
-                let shorter =
-                    [&[][..], inside].into_iter().filter(|rest| balanced(part) && balanced(rest)).find_map(|rest| {
-                        let words = [&words[..from], rest, &words[from + length..]].concat();
-                        try_candidate(&words)
-                            .filter(|(k, ..)| *k == kind)
-                            .map(|(_, statement, results)| (words, statement, results))
+                let shorter = [&[][..], inside]
+                    .into_iter()
+                    .filter(|rest| has_balanced_parentheses(part) && has_balanced_parentheses(rest))
+                    .find_map(|rest| {
+                        let tokens = [&tokens[..from], rest, &tokens[from + length..]].concat();
+                        try_candidate(&tokens)
+                            .filter(|(k, ..)| *k == signature)
+                            .map(|(_, statement, results)| (tokens, statement, results))
                     });
                 match shorter {
-                    Some(shorter) => (words, best, results) = shorter,
+                    Some(shorter) => (tokens, best, results) = shorter,
                     None => from += 1,
                 }
             }
         }
-        if words.len() == before {
+        if tokens.len() == before {
             return Some((best, results));
         }
     }
@@ -70,8 +77,8 @@ fn error_signature(result: &Result<Reply, Error>) -> Option<String> {
     }
 }
 
-fn differ(
-    (original, tested): &mut (Client, Client),
+fn run_and_compare(
+    (reference, under_test): &mut (Client, Client),
     dialect: Dialect,
     statement: &Statement,
 ) -> Option<(ErrorSignature, String)> {
@@ -80,37 +87,37 @@ fn differ(
     if count("SELECT FROM") > 0 || count("FROM") < count("SELECT") {
         return None;
     }
-    let expected = statement.run(original, Dialect::PostgreSql);
+    let expected = statement.run(reference, Dialect::PostgreSql);
     // Most candidates are syntax errors.
     if expected.as_ref().is_err_and(|e| e.sqlstate() == Some("42601")) {
         return None;
     }
-    let found = statement.run(tested, dialect);
-    if matches!(found, Err(Error::Io(_))) {
+    let actual = statement.run(under_test, dialect);
+    if matches!(actual, Err(Error::Io(_))) {
         // The connection is lost, so every later candidate would differ too.
         return None;
     }
-    let text = difference(&expected, &found, statement.ordered)?;
-    Some(([error_signature(&expected), error_signature(&found)], text))
+    let text = describe_difference(&expected, &actual, statement.ordered)?;
+    Some(([error_signature(&expected), error_signature(&actual)], text))
 }
 
-fn balanced(words: &[String]) -> bool {
+fn has_balanced_parentheses(tokens: &[String]) -> bool {
     let mut depth = 0;
-    words.iter().all(|word| {
+    tokens.iter().all(|word| {
         depth += i32::from(word == "(") - i32::from(word == ")");
         depth >= 0
     }) && depth == 0
 }
 
-fn text(words: &[String]) -> String {
-    words.join(" ").replace("( ", "(").replace(" )", ")").replace(" ,", ",")
+fn join_tokens(tokens: &[String]) -> String {
+    tokens.join(" ").replace("( ", "(").replace(" )", ")").replace(" ,", ",")
 }
 
 /// Splits SQL into tokens. An ORDER BY clause is one token with everything after it, because a LIMIT without it is not
 /// deterministic.
-fn words(sql: &str) -> Vec<String> {
+fn tokenize(sql: &str) -> Vec<String> {
     let spaced = sql.replace('(', " ( ").replace(')', " ) ").replace(',', " , ");
-    let mut words: Vec<String> = vec![];
+    let mut tokens: Vec<String> = vec![];
     let mut depth = None;
     for word in spaced.split_whitespace() {
         depth = match (word, depth) {
@@ -120,10 +127,10 @@ fn words(sql: &str) -> Vec<String> {
             (")", Some(d)) => Some(d - 1),
             (_, depth) => depth,
         };
-        match words.last_mut() {
+        match tokens.last_mut() {
             Some(last) if depth.is_some() && word != "ORDER" => *last = format!("{last} {word}"),
-            _ => words.push(word.to_owned()),
+            _ => tokens.push(word.to_owned()),
         }
     }
-    words
+    tokens
 }

@@ -10,9 +10,9 @@ fn assert_cancels_other_backend(server: &dyn Server) {
     let sleeper = std::thread::scope(|scope| {
         let sleeper = scope.spawn(|| {
             let mut other = server.connect().expect("should connect");
-            let ended = other.query("SELECT 'far away', pg_sleep(600)").map(|_| ());
+            let sleep_result = other.query("SELECT 'far away', pg_sleep(600)").map(|_| ());
             // The connection remains usable.
-            (ended, other.query("SELECT 1").map(|reply| reply.rows.len()))
+            (sleep_result, other.query("SELECT 1").map(|reply| reply.rows.len()))
         });
         let deadline = Instant::now() + Duration::from_secs(60);
         let cancel_sql = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity \
@@ -23,18 +23,18 @@ fn assert_cancels_other_backend(server: &dyn Server) {
         }
         sleeper.join().expect("thread should not panic")
     });
-    let (ended, follow_up) = sleeper;
-    assert_eq!(ended.expect_err("statement should be cancelled").sqlstate(), Some("57014"));
+    let (sleep_result, follow_up) = sleeper;
+    assert_eq!(sleep_result.expect_err("statement should be cancelled").sqlstate(), Some("57014"));
     assert_eq!(follow_up.expect("connection should remain usable"), 1);
 }
 
 #[test]
-fn postgres() {
+fn cancels_other_backend_on_postgres() {
     assert_cancels_other_backend(&PostgreSql::start());
 }
 
 #[test]
-fn atoll() {
+fn cancels_other_backend_and_hides_statement_text_on_atoll() {
     let server = Atoll::start();
     assert_cancels_other_backend(&server);
 
@@ -42,9 +42,9 @@ fn atoll() {
     let mut client = server.connect().expect("should connect");
     client.query("CREATE ROLE ann LOGIN").expect("CREATE ROLE should succeed");
     client.query("SET ROLE ann").expect("SET ROLE should succeed");
-    let others =
+    let visible_statements_sql =
         "SELECT count(*) FROM atoll.statements WHERE user_name = 'atoll' AND query <> '<insufficient privilege>'";
-    assert_eq!(client.query(others).expect("query should succeed").scalar(), Some("0"));
+    assert_eq!(client.query(visible_statements_sql).expect("query should succeed").scalar(), Some("0"));
 }
 
 #[test]
@@ -58,19 +58,20 @@ fn statistics_count_statements_and_replica_accesses() {
     for _ in 0..2 {
         run(&mut client, "SELECT pg_stat_statements_reset()");
         run(&mut client, "SELECT n FROM t WHERE id = 1; SELECT n FROM t WHERE id = 2; SELECT id FROM t WHERE n = 3");
-        let counted =
+        let statistics_sql =
             "SELECT query, calls, fragments, sites, advice FROM atoll.statements WHERE fragments > 0 ORDER BY 1";
         let expected =
             ["SELECT id FROM t WHERE n = $1,1,4,2,CREATE INDEX ON t (n)", "SELECT n FROM t WHERE id = $1,2,2,2,-"];
-        assert_eq!(rows(&mut client, counted), expected);
+        assert_eq!(rows(&mut client, statistics_sql), expected);
         assert_eq!(rows(&mut client, "SELECT sum(reads), sum(writes) FROM atoll.replica_uses"), ["6,0"]);
     }
     run(&mut client, "DELETE FROM t WHERE id = 9");
-    let written = "SELECT name FROM atoll.fragments JOIN atoll.replica_uses USING (fragment_id) WHERE writes > 0";
-    assert_eq!(rows(&mut client, written), rows(&mut client, "SELECT atoll.locate('t', 9)"));
+    let written_fragments_sql =
+        "SELECT name FROM atoll.fragments JOIN atoll.replica_uses USING (fragment_id) WHERE writes > 0";
+    assert_eq!(rows(&mut client, written_fragments_sql), rows(&mut client, "SELECT atoll.locate('t', 9)"));
     assert!(client.query("SELECT nobody FROM t").is_err());
     assert_eq!(rows(&mut client, "SELECT sum(statements), sum(failed) FROM atoll.history"), ["9,1"]);
-    let listed = "SELECT column_name FROM information_schema.tables NATURAL JOIN information_schema.columns \
+    let columns_sql = "SELECT column_name FROM information_schema.tables NATURAL JOIN information_schema.columns \
                   WHERE table_schema = 'atoll' AND table_name = 'site_states' ORDER BY ordinal_position";
-    assert_eq!(rows(&mut client, listed), ["site", "state"]);
+    assert_eq!(rows(&mut client, columns_sql), ["site", "state"]);
 }

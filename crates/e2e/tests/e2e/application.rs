@@ -15,7 +15,7 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 /// A temporary copy of an example application that uses free ports.
 struct Application {
     directory: TempDir,
-    http: u16,
+    http_port: u16,
 }
 
 impl Application {
@@ -37,7 +37,7 @@ impl Application {
                 fs::write(directory.path().join(file.file_name()), text)?;
             }
         }
-        Ok(Application { directory, http: free_ports[0] })
+        Ok(Application { directory, http_port: free_ports[0] })
     }
 
     fn path(&self) -> &Path {
@@ -92,7 +92,7 @@ impl Application {
     ) -> Result<(u16, String), Box<dyn std::error::Error>> {
         let first = format!("{method} {path}");
         let head: Vec<&str> = [first.as_str()].into_iter().chain(headers.lines()).collect();
-        let response = request(([127, 0, 0, 1], self.http).into(), &head, body.as_bytes())?;
+        let response = request(([127, 0, 0, 1], self.http_port).into(), &head, body.as_bytes())?;
         Ok((response.status, response.text()))
     }
 
@@ -122,7 +122,7 @@ fn application_can_be_started_changed_killed_and_removed() -> TestResult {
     let application = Application::new()?;
     assert!(application.run_failing(&["down", "nowhere"]).contains("no application"));
     let text = application.run_ok(&["up"]);
-    assert!(text.contains("is up") && text.contains(&application.http.to_string()), "{text}");
+    assert!(text.contains("is up") && text.contains(&application.http_port.to_string()), "{text}");
     let text = application.run_ok(&["test"]);
     assert!(text.contains("12 passed, 0 failed") && text.contains("query: the last posts"), "{text}");
     let text = application.run_ok(&["test", "query"]);
@@ -152,17 +152,17 @@ fn application_can_be_started_changed_killed_and_removed() -> TestResult {
     fs::write(application.path().join("api.sql"), &api[..last])?;
     fs::write(application.path().join("schema.sql"), format!("{schema}{}{grant}", &api[last..]))?;
     assert!(application.run_ok(&["up"]).contains("with 1 new"));
-    let ann = "Authorization: Basic YW5uOg==\r\n";
-    assert_eq!(application.request("GET", "/api/numbers/ann", ann, "")?.0, 200);
+    let ann_headers = "Authorization: Basic YW5uOg==\r\n";
+    assert_eq!(application.request("GET", "/api/numbers/ann", ann_headers, "")?.0, 200);
     fs::write(application.path().join("schema.sql"), &schema)?;
     assert!(application.run_ok(&["up"]).contains("1 dropped"));
     fs::write(application.path().join("schema.sql"), format!("{schema}{}{grant}", &api[last..]))?;
     application.run_ok(&["up"]);
-    assert_eq!(application.request("GET", "/api/numbers/ann", ann, "")?.0, 200);
+    assert_eq!(application.request("GET", "/api/numbers/ann", ann_headers, "")?.0, 200);
     let renamed = format!("{schema}{}{grant}", &api[last..]).replace("user_id}", "user}").replace(":user_id", ":user");
     fs::write(application.path().join("schema.sql"), renamed)?;
     application.run_ok(&["up"]);
-    assert_eq!(application.request("GET", "/api/numbers/ann", ann, "")?.0, 200);
+    assert_eq!(application.request("GET", "/api/numbers/ann", ann_headers, "")?.0, 200);
     fs::write(application.path().join("schema.sql"), &schema)?;
     application.run_ok(&["up"]);
 
@@ -235,13 +235,13 @@ fn endpoints_handle_http_requests() -> TestResult {
         (status, response.as_str()),
         (200, r#"{"id":1,"name":"it's \"one\"","facts":"plain","price":0.12345678901234567890}"#)
     );
-    let several = json!([{ "id": 2, "name": "two" }, { "id": 3, "name": "three" }]);
-    let counted = json!([{ "things": 3, "caller": "atoll", "owner": "atoll" }]);
-    assert_eq!(application.json("POST", "/things", &several)?, (202, counted));
+    let two_things = json!([{ "id": 2, "name": "two" }, { "id": 3, "name": "three" }]);
+    let expected_summary = json!([{ "things": 3, "caller": "atoll", "owner": "atoll" }]);
+    assert_eq!(application.json("POST", "/things", &two_things)?, (202, expected_summary));
     assert_eq!(application.json("GET", "/things?id=1&id=3", null)?, (200, json!([{ "id": 1 }, { "id": 3 }])));
     // A request is one transaction, so the first element is rolled back when the second fails.
-    let twice = json!([{ "id": 4 }, { "id": 4 }]);
-    assert_eq!(application.json("POST", "/things", &twice)?.0, 409);
+    let duplicate_ids = json!([{ "id": 4 }, { "id": 4 }]);
+    assert_eq!(application.json("POST", "/things", &duplicate_ids)?.0, 409);
     // A `RETURNS ROW` endpoint that produces several rows fails and deletes nothing.
     assert_eq!(application.json("DELETE", "/things", null)?.1["sqlstate"], "21000");
     assert_eq!(application.sql("SELECT count(*) FROM things").trim(), "3");
@@ -277,20 +277,23 @@ fn endpoints_handle_http_requests() -> TestResult {
         assert!(actual_status == status && message.contains(text), "{method} {path}: {actual_status} {response}");
     }
     // CSRF protection: a page from another origin cannot make a browser modify data.
-    let page = "Origin: http://example.com\r\n";
-    assert_eq!(application.request("POST", "/things", page, "")?.0, 415);
-    assert_eq!(application.request("POST", "/things", &format!("{page}Content-Type: text/plain\r\n"), "[]")?.0, 415);
+    let origin_header = "Origin: http://example.com\r\n";
+    assert_eq!(application.request("POST", "/things", origin_header, "")?.0, 415);
+    assert_eq!(
+        application.request("POST", "/things", &format!("{origin_header}Content-Type: text/plain\r\n"), "[]")?.0,
+        415
+    );
 
     // Another user needs EXECUTE on the endpoint, but no privileges on the tables.
     application.sql("CREATE ROLE ann LOGIN; GRANT EXECUTE ON ENDPOINT POST '/things' TO ann");
-    let ann = "Authorization: Basic YW5uOg==\r\nContent-Type: application/json\r\n";
-    let (status, response) = application.request("POST", "/things", ann, "[]")?;
+    let ann_headers = "Authorization: Basic YW5uOg==\r\nContent-Type: application/json\r\n";
+    let (status, response) = application.request("POST", "/things", ann_headers, "[]")?;
     assert_eq!(
         (status, serde_json::from_str(&response)?),
         (202, json!([{ "things": 2, "caller": "ann", "owner": "atoll" }]))
     );
-    assert_eq!(application.request("GET", "/things", ann, "")?.0, 403);
-    let (_, openapi) = application.request("GET", "/openapi.json", ann, "")?;
+    assert_eq!(application.request("GET", "/things", ann_headers, "")?.0, 403);
+    let (_, openapi) = application.request("GET", "/openapi.json", ann_headers, "")?;
     let openapi: Value = serde_json::from_str(&openapi)?;
     assert_eq!(
         openapi["paths"]["/things"].as_object().map(serde_json::Map::len),
@@ -317,9 +320,9 @@ fn application_runs_on_external_database() -> TestResult {
     application.run_ok(&["up", "--site", &site]);
     assert!(application.run_ok(&["test"]).contains("12 passed, 0 failed"));
     assert_eq!(application.sql("SELECT engine FROM atoll.sites WHERE name = 'shard1'").trim(), "postgres");
-    let elsewhere = format!("shard0={}", postgres.url());
+    let other_site = format!("shard0={}", postgres.url());
     assert!(
-        application.run_failing(&["up", "--site", &elsewhere]).contains("MOVE FRAGMENT"),
+        application.run_failing(&["up", "--site", &other_site]).contains("MOVE FRAGMENT"),
         "a site that stores rows cannot be redirected"
     );
     application.run_ok(&["up", "--site", &site]);
@@ -397,19 +400,19 @@ fn news_example_loads_generated_data() -> TestResult {
         assert!(read("data")? == read("again")?, "{file} differs between two runs");
     }
 
-    let started = application.run_ok(&["up"]);
-    let url = started
+    let up_output = application.run_ok(&["up"]);
+    let url = up_output
         .split_whitespace()
         .find(|word| word.starts_with("postgres://"))
         .ok_or("output contains no SQL address")?;
-    let http_url = format!("http://127.0.0.1:{}", application.http);
+    let http_url = format!("http://127.0.0.1:{}", application.http_port);
     application.run_ok(&["load", "--dir", "data", "--url", url]);
     application.run_ok(&["load", "media", "--blobs", "data/media", "--url", url, "--http-url", &http_url]);
-    let joined = "SELECT count(*) FROM reads JOIN users USING (uid) JOIN articles USING (aid)";
-    assert_eq!(application.sql(joined).trim(), "1000");
+    let join_sql = "SELECT count(*) FROM reads JOIN users USING (uid) JOIN articles USING (aid)";
+    assert_eq!(application.sql(join_sql).trim(), "1000");
     // Each of the ten articles has a text and an image, and one also has a video.
-    let named = "SELECT count(*) FROM articles a, media m WHERE m.name IN (a.text, a.image, a.video)";
-    assert_eq!(application.sql(named).trim(), "21");
+    let media_sql = "SELECT count(*) FROM articles a, media m WHERE m.name IN (a.text, a.image, a.video)";
+    assert_eq!(application.sql(media_sql).trim(), "21");
 
     application.sql("REFRESH MATERIALIZED VIEW popular_rank");
     let (status, ranks) = application.json("GET", "/api/popular/monthly", &Value::Null)?;

@@ -46,14 +46,19 @@ fn check_blob_lifecycle(atoll: &mut Atoll) -> TestResult {
             "identical content should have the same blob ID"
         );
         let path = format!("/blobs/{id}");
-        let whole = get(atoll, &path, &[])?;
-        assert!(whole.status == 200 && whole.body == bytes, "{} bytes, status {}", whole.body.len(), whole.status);
-        assert_eq!(whole.header("content-type"), Some("image/png"));
-        let tag = whole.header("etag").ok_or("response has no ETag")?;
+        let full_response = get(atoll, &path, &[])?;
+        assert!(
+            full_response.status == 200 && full_response.body == bytes,
+            "{} bytes, status {}",
+            full_response.body.len(),
+            full_response.status
+        );
+        assert_eq!(full_response.header("content-type"), Some("image/png"));
+        let tag = full_response.header("etag").ok_or("response has no ETag")?;
         assert_eq!(get(atoll, &path, &[&format!("If-None-Match: {tag}")])?.status, 304);
         if !bytes.is_empty() {
-            let part = get(atoll, &path, &["Range: bytes=100-299"])?;
-            assert_eq!((part.status, part.body.as_slice()), (206, &bytes[100..300]));
+            let range_response = get(atoll, &path, &["Range: bytes=100-299"])?;
+            assert_eq!((range_response.status, range_response.body.as_slice()), (206, &bytes[100..300]));
         }
         assert_eq!(get(atoll, &path, &[&format!("Range: bytes={LARGE_BLOB_BYTES}-")])?.status, 416);
         let head = request(atoll.http_address(), &[&format!("HEAD {path}")], &[])?;
@@ -72,8 +77,8 @@ fn check_blob_lifecycle(atoll: &mut Atoll) -> TestResult {
     let id = upload(atoll, b"a picture")?.field("id").ok_or("response has no blob ID")?;
     run(&mut client, &format!("INSERT INTO articles VALUES ('a1', '{id}'), ('a2', NULL)"));
     assert_eq!(expect_sql_error(&mut client, "INSERT INTO articles VALUES ('a3', 'none')").0, "23503");
-    let shown = get(atoll, "/api/articles/a1/picture", &["Range: bytes=2-"])?;
-    assert_eq!((shown.status, shown.body.as_slice()), (206, b"picture".as_slice()));
+    let picture_response = get(atoll, "/api/articles/a1/picture", &["Range: bytes=2-"])?;
+    assert_eq!((picture_response.status, picture_response.body.as_slice()), (206, b"picture".as_slice()));
     for article_id in ["a2", "a9"] {
         assert_eq!(get(atoll, &format!("/api/articles/{article_id}/picture"), &[])?.status, 404);
     }
@@ -84,9 +89,9 @@ fn check_blob_lifecycle(atoll: &mut Atoll) -> TestResult {
     atoll.terminate()?;
     atoll.restart()?;
     let mut client = connect(atoll);
-    let began = Instant::now();
+    let started = Instant::now();
     while rows(&mut client, "SELECT id FROM atoll.blobs") != [id.clone()] {
-        assert!(began.elapsed() < Duration::from_secs(30), "{:?}", rows(&mut client, "SELECT * FROM atoll.blobs"));
+        assert!(started.elapsed() < Duration::from_secs(30), "{:?}", rows(&mut client, "SELECT * FROM atoll.blobs"));
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(get(atoll, &format!("/blobs/{id}"), &[])?.body, b"a picture");
@@ -103,23 +108,23 @@ fn upload_slowly(address: std::net::SocketAddr) -> std::io::Result<String> {
 }
 
 fn blob_files(atoll: &Atoll) -> Vec<PathBuf> {
-    fn collect_files(path: &Path, found: &mut Vec<PathBuf>) {
+    fn collect_files(path: &Path, files: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
-            if entry.path().is_dir() { collect_files(&entry.path(), found) } else { found.push(entry.path()) }
+            if entry.path().is_dir() { collect_files(&entry.path(), files) } else { files.push(entry.path()) }
         }
     }
-    let mut found = vec![];
-    collect_files(&atoll.data().join("blobs"), &mut found);
-    found
+    let mut files = vec![];
+    collect_files(&atoll.data().join("blobs"), &mut files);
+    files
 }
 
 #[test]
 fn stores_blobs_in_files() -> TestResult {
     let mut atoll = Atoll::start();
     check_blob_lifecycle(&mut atoll)?;
-    let began = Instant::now();
+    let started = Instant::now();
     while blob_files(&atoll).len() > 1 {
-        assert!(began.elapsed() < Duration::from_secs(30), "{:?}", blob_files(&atoll));
+        assert!(started.elapsed() < Duration::from_secs(30), "{:?}", blob_files(&atoll));
         std::thread::sleep(Duration::from_millis(50));
     }
     let mut client = connect(&atoll);
@@ -154,20 +159,20 @@ fn sweeper_retains_referenced_blobs() -> TestResult {
     let inserted = client.query(&format!("INSERT INTO pictures VALUES (1, '{}')", ids[1])).is_ok();
     std::thread::sleep(Duration::from_millis(1500));
     run(&mut client, if inserted { "COMMIT" } else { "ROLLBACK" });
-    let began = Instant::now();
-    let left = if inserted { "2" } else { "1" };
-    while rows(&mut client, "SELECT count(*) FROM atoll.blobs") != [left] {
-        assert!(began.elapsed() < Duration::from_secs(30), "{:?}", rows(&mut client, "SELECT * FROM atoll.blobs"));
+    let started = Instant::now();
+    let expected_count = if inserted { "2" } else { "1" };
+    while rows(&mut client, "SELECT count(*) FROM atoll.blobs") != [expected_count] {
+        assert!(started.elapsed() < Duration::from_secs(30), "{:?}", rows(&mut client, "SELECT * FROM atoll.blobs"));
         std::thread::sleep(Duration::from_millis(50));
     }
-    assert_eq!(rows(&mut client, "SELECT count(*) FROM pictures"), [left]);
+    assert_eq!(rows(&mut client, "SELECT count(*) FROM pictures"), [expected_count]);
     Ok(())
 }
 
 /// Runs VERIFY and returns the kind of each problem that it reports.
 fn verify_findings(atoll: &Atoll) -> Vec<String> {
-    let found = connect(atoll).query("VERIFY").unwrap_or_else(|e| panic!("VERIFY: {e}"));
-    let kinds = found.rows.into_iter().filter_map(|row| row.into_iter().nth(3)?);
+    let reply = connect(atoll).query("VERIFY").unwrap_or_else(|e| panic!("VERIFY: {e}"));
+    let kinds = reply.rows.into_iter().filter_map(|row| row.into_iter().nth(3)?);
     kinds.filter(|kind| kind != "summary").collect()
 }
 
@@ -190,10 +195,10 @@ fn stores_blobs_in_object_store() -> TestResult {
     assert_eq!(verify_findings(&atoll), Vec::<String>::new());
     // An upload that overlaps a change to the site must fail instead of being acknowledged.
     let address = atoll.http_address();
-    let slow = std::thread::spawn(move || upload_slowly(address));
+    let upload_thread = std::thread::spawn(move || upload_slowly(address));
     std::thread::sleep(Duration::from_millis(300));
     run(&mut client, "ALTER SITE media OPTIONS (ADD region 'eu-central-1')");
-    let response = slow.join().map_err(|_| "upload thread panicked")??;
+    let response = upload_thread.join().map_err(|_| "upload thread panicked")??;
     assert!(response.contains("409") || response.contains("400"), "{response}");
     run(&mut client, "ALTER SITE media OPTIONS (SET secret_key 'wrong')");
     let response = upload(&atoll, b"something")?;
@@ -240,9 +245,9 @@ fn crash_never_leaves_blob_row_without_content() -> TestResult {
     assert!(acknowledged.len() > 20, "too few blobs were uploaded");
     for id in acknowledged.iter().step_by(7) {
         let response = get(&atoll, &format!("/blobs/{id}"), &[])?;
-        let again = upload(&atoll, &response.body)?;
+        let second_upload = upload(&atoll, &response.body)?;
         assert_eq!(
-            (response.status, again.field("id").as_ref()),
+            (response.status, second_upload.field("id").as_ref()),
             (200, Some(id)),
             "downloaded content should match the blob ID"
         );
@@ -254,9 +259,13 @@ fn crash_never_leaves_blob_row_without_content() -> TestResult {
     atoll.terminate()?;
     atoll.restart()?;
     let rows = rows(&mut connect(&atoll), "SELECT object FROM atoll.blobs").len();
-    let began = Instant::now();
+    let started = Instant::now();
     while blob_files(&atoll).len() != rows {
-        assert!(began.elapsed() < Duration::from_secs(30), "found {} files for {rows} blobs", blob_files(&atoll).len());
+        assert!(
+            started.elapsed() < Duration::from_secs(30),
+            "found {} files for {rows} blobs",
+            blob_files(&atoll).len()
+        );
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(verify_findings(&atoll), Vec::<String>::new());

@@ -148,12 +148,12 @@ fn pgbench(server: &dyn Server) {
     };
     bench(&["-i", "-s", "1", "-q"]);
     let mut client = server.connect().expect("should connect");
-    let mut one = |sql: &str| {
+    let mut query_scalar = |sql: &str| {
         let reply = client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
         reply.scalar().unwrap_or("NULL").to_string()
     };
-    assert_eq!(one("SELECT count(*) FROM pgbench_accounts"), "100000");
-    let processed = |output: &str| {
+    assert_eq!(query_scalar("SELECT count(*) FROM pgbench_accounts"), "100000");
+    let processed_count = |output: &str| {
         let line =
             output.lines().find(|l| l.starts_with("number of transactions actually processed")).unwrap_or(output);
         assert!(output.contains("number of failed transactions: 0"), "{output}");
@@ -164,18 +164,18 @@ fn pgbench(server: &dyn Server) {
     };
     // Without `-n`, pgbench first vacuums and truncates the history table. Run this first, because the history rows are
     // counted at the end.
-    assert_eq!(processed(&bench(&["-S", "-t", "10"])), 10);
+    assert_eq!(processed_count(&bench(&["-S", "-t", "10"])), 10);
     for mode in ["simple", "extended", "prepared"] {
-        assert_eq!(processed(&bench(&["-n", "-S", "-M", mode, "-c", "4", "-j", "2", "-t", "200"])), 800);
+        assert_eq!(processed_count(&bench(&["-n", "-S", "-M", mode, "-c", "4", "-j", "2", "-t", "200"])), 800);
         // Start with a single client, because several clients contend for the branch rows.
-        assert_eq!(processed(&bench(&["-n", "-M", mode, "-c", "1", "-t", "50"])), 50);
-        assert_eq!(processed(&bench(&["-n", "-M", mode, "-c", "4", "-j", "2", "-t", "50"])), 200);
+        assert_eq!(processed_count(&bench(&["-n", "-M", mode, "-c", "1", "-t", "50"])), 50);
+        assert_eq!(processed_count(&bench(&["-n", "-M", mode, "-c", "4", "-j", "2", "-t", "50"])), 200);
     }
-    assert_eq!(one("SELECT count(*) FROM pgbench_history"), "750");
-    let sum = one("SELECT sum(delta) FROM pgbench_history");
+    assert_eq!(query_scalar("SELECT count(*) FROM pgbench_history"), "750");
+    let sum = query_scalar("SELECT sum(delta) FROM pgbench_history");
     for table in ["accounts", "tellers", "branches"] {
         let column = &table[..1];
-        assert_eq!(one(&format!("SELECT sum({column}balance) FROM pgbench_{table}")), sum, "{table}");
+        assert_eq!(query_scalar(&format!("SELECT sum({column}balance) FROM pgbench_{table}")), sum, "{table}");
     }
 }
 
@@ -254,16 +254,16 @@ fn console_survives_failure_of_one_of_three_nodes() {
     cluster
         .eventually("each node has an embedded site", |client| Ok(client.query(has_sites)?.scalar() == Some("3")))
         .expect("sites should be created");
-    let (used, victim) = (cluster.node(1), cluster.node(3).process_id().expect("node should be running"));
+    let (console_node, victim_pid) = (cluster.node(1), cluster.node(3).process_id().expect("node should be running"));
     let mut command = Command::new("node");
     command
         .env("NODE_PATH", test_env_dir().join("node/node_modules"))
         .arg(repository().join("tests/clients/console_test.js"));
     command.args([
-        used.http_address().to_string(),
-        used.address().port().to_string(),
+        console_node.http_address().to_string(),
+        console_node.address().port().to_string(),
         "3".to_owned(),
-        victim.to_string(),
+        victim_pid.to_string(),
         page_port.to_string(),
     ]);
     print!("{}", run(&mut command, ""));
@@ -277,7 +277,7 @@ fn exports_logs_to_collectors() {
 }
 
 #[test]
-fn kafka_broker_with_password_and_aborted_transactions() {
+fn connects_to_kafka_broker_with_password_and_aborted_transactions() {
     let (atoll, mut command) = (Atoll::start(), Command::new(test_env_dir().join("venv/bin/python")));
     run(command.arg(repository().join("tests/clients/broker_test.py")).arg(atoll.address().port().to_string()), "");
 }

@@ -26,8 +26,8 @@ fn example_configuration_is_valid() {
     assert!(example.status.success(), "{}", text(&example));
     let file = directory.path().join("atoll.toml");
     std::fs::write(&file, &example.stdout).expect("should write the file");
-    let shown = run(atoll().args(["config", "--config"]).arg(&file));
-    assert!(shown.status.success(), "{}", text(&shown));
+    let output = run(atoll().args(["config", "--config"]).arg(&file));
+    assert!(output.status.success(), "{}", text(&output));
     std::fs::write(&file, "no_such_setting = 1\n").expect("should write the file");
     let rejected = run(atoll().args(["config", "--config"]).arg(&file));
     assert!(!rejected.status.success() && text(&rejected).contains("no_such_setting"), "{}", text(&rejected));
@@ -83,9 +83,10 @@ fn load_imports_valid_rows_and_writes_reject_file() {
     std::fs::write(&file, csv).expect("should write the file");
     let output = run(atoll().args(["load", "--url", &server.url(), "--max-errors", "10", "people"]).arg(&file));
     assert!(output.status.success(), "{}", text(&output));
-    let mut one = |sql: &str| client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}")).scalar().map(str::to_string);
-    assert_eq!(one("SELECT count(*) FROM people").as_deref(), Some("4996"));
-    assert_eq!(one("SELECT name FROM people WHERE id = 1").as_deref(), Some("name 1"));
+    let mut query_scalar =
+        |sql: &str| client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}")).scalar().map(str::to_string);
+    assert_eq!(query_scalar("SELECT count(*) FROM people").as_deref(), Some("4996"));
+    assert_eq!(query_scalar("SELECT name FROM people WHERE id = 1").as_deref(), Some("name 1"));
     let rejects = std::fs::read_to_string(directory.path().join("people.csv.rej")).expect("reject file should exist");
     let lines: Vec<&str> = rejects.lines().collect();
     assert_eq!(lines.len(), 5, "expected a header and four rows:\n{rejects}");
@@ -103,7 +104,7 @@ fn load_imports_valid_rows_and_writes_reject_file() {
         .expect("should write the file");
     let output = run(atoll().args(["load", "--url", &server.url(), "people"]).arg(&file));
     assert!(output.status.success(), "{}", text(&output));
-    assert_eq!(one("SELECT count(*) FROM people WHERE id > 6000").as_deref(), Some("2"));
+    assert_eq!(query_scalar("SELECT count(*) FROM people WHERE id > 6000").as_deref(), Some("2"));
 }
 
 /// `--password-file` sets the initial password, which lets the server listen on non-loopback addresses. Later changes
@@ -115,15 +116,15 @@ fn password_file_sets_only_initial_password() -> Result<(), Box<dyn std::error::
     // A server restricted to loopback listens only on 127.0.0.1, so it would not be reachable at 127.0.0.2.
     let url = |password: &str| format!("postgres://atoll:{password}@127.0.0.2:{port}/atoll");
     let login = |password: &str| run(atoll().args(["sql", "-c", "SELECT current_user", &url(password)]));
-    for written in ["s3cret\n", "another\n"] {
-        std::fs::write(&file, written)?;
+    for file_content in ["s3cret\n", "another\n"] {
+        std::fs::write(&file, file_content)?;
         let mut serve = atoll();
         serve.args(["serve", "--http-addr", "127.0.0.1:0", "--sql-addr", &format!("0.0.0.0:{port}"), "--data"]);
         let mut server = serve.arg(directory.path().join("data")).arg("--password-file").arg(&file).spawn()?;
-        let began = Instant::now();
+        let started = Instant::now();
         let response = loop {
             let response = login("s3cret");
-            if response.status.success() || began.elapsed() > Duration::from_secs(60) {
+            if response.status.success() || started.elapsed() > Duration::from_secs(60) {
                 break response;
             }
             std::thread::sleep(Duration::from_millis(100));

@@ -22,18 +22,22 @@ const EVENTS: [&str; 12] = [
     "(2, 2, 'put')",
 ];
 
-/// The tables `t` and `u`, and a consumer of the topic `ev` that writes them.
+/// The tables `t_columns` and `u_columns`, and a consumer of the topic `ev` that writes them.
 struct Case {
-    t: &'static str,
-    u: &'static str,
-    rows: &'static str,
+    t_columns: &'static str,
+    u_columns: &'static str,
+    setup_sql: &'static str,
     statements: &'static str,
 }
 
-const KEYED: Case = Case { t: "k int PRIMARY KEY, v bigint", u: "k int, v int", rows: "", statements: "" };
+const DEFAULT_CASE: Case =
+    Case { t_columns: "k int PRIMARY KEY, v bigint", u_columns: "k int, v int", setup_sql: "", statements: "" };
 
 fn create_tables(client: &mut Client, case: &Case) {
-    run(client, &format!("CREATE TABLE t ({}); CREATE TABLE u ({}); {}", case.t, case.u, case.rows));
+    run(
+        client,
+        &format!("CREATE TABLE t ({}); CREATE TABLE u ({}); {}", case.t_columns, case.u_columns, case.setup_sql),
+    );
 }
 
 fn contents(client: &mut Client) -> [Vec<String>; 2] {
@@ -42,7 +46,7 @@ fn contents(client: &mut Client) -> [Vec<String>; 2] {
 
 /// Compares each consumer with a client that runs the same statements in one transaction per event. `batched` is the
 /// expected value of that column in `atoll.consumers`.
-fn check(cases: &[Case], batched: &str) {
+fn assert_consumers_match_per_event_results(cases: &[Case], batched: &str) {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     for case in cases {
@@ -74,73 +78,76 @@ fn check(cases: &[Case], batched: &str) {
 fn unbatchable_statements_run_once_per_event() {
     let cases = [
         Case {
-            rows: "INSERT INTO t VALUES (1, 0), (2, 0)",
+            setup_sql: "INSERT INTO t VALUES (1, 0), (2, 0)",
             statements: "UPDATE t SET v = t.v + e.v FROM ev e WHERE e.k = t.k AND e.op = 'put'",
-            ..KEYED
+            ..DEFAULT_CASE
         },
         Case {
             statements: "INSERT INTO t SELECT k, v FROM ev WHERE op = 'put' ON CONFLICT DO NOTHING; \
                          DELETE FROM t WHERE k IN (SELECT k FROM ev WHERE op = 'delete')",
-            ..KEYED
+            ..DEFAULT_CASE
         },
-        Case { statements: "INSERT INTO u VALUES (1, 1)", ..KEYED },
-        Case { statements: "INSERT INTO u SELECT k, (SELECT count(*) FROM u) FROM ev", ..KEYED },
-        Case { statements: "INSERT INTO u SELECT k, row_number() OVER () FROM ev", ..KEYED },
-        Case { statements: "INSERT INTO u SELECT k, v FROM ev LIMIT 1", ..KEYED },
-        Case { statements: "INSERT INTO u SELECT 0, count(*) FROM ev WHERE op = 'put'", ..KEYED },
-        Case { statements: "INSERT INTO u SELECT e.k, u.v FROM ev e LEFT JOIN u ON u.k = e.v", ..KEYED },
+        Case { statements: "INSERT INTO u VALUES (1, 1)", ..DEFAULT_CASE },
+        Case { statements: "INSERT INTO u SELECT k, (SELECT count(*) FROM u) FROM ev", ..DEFAULT_CASE },
+        Case { statements: "INSERT INTO u SELECT k, row_number() OVER () FROM ev", ..DEFAULT_CASE },
+        Case { statements: "INSERT INTO u SELECT k, v FROM ev LIMIT 1", ..DEFAULT_CASE },
+        Case { statements: "INSERT INTO u SELECT 0, count(*) FROM ev WHERE op = 'put'", ..DEFAULT_CASE },
+        Case { statements: "INSERT INTO u SELECT e.k, u.v FROM ev e LEFT JOIN u ON u.k = e.v", ..DEFAULT_CASE },
         // A later event must not repair an earlier event's deferred foreign key.
         Case {
-            u: "k int, v int REFERENCES t DEFERRABLE INITIALLY DEFERRED",
+            u_columns: "k int, v int REFERENCES t DEFERRABLE INITIALLY DEFERRED",
             statements: "INSERT INTO u SELECT k, v FROM ev WHERE op = 'ref'; \
                          INSERT INTO t SELECT k + 0, v FROM ev WHERE op = 'put' ON CONFLICT DO NOTHING",
-            ..KEYED
+            ..DEFAULT_CASE
         },
     ];
-    check(&cases, "f");
+    assert_consumers_match_per_event_results(&cases, "f");
 }
 
 #[test]
 fn batches_match_per_event_results() {
     let cases = [
-        Case { u: "id serial, k int", statements: "INSERT INTO u (k) SELECT abs(k) FROM ev", ..KEYED },
-        Case { statements: "INSERT INTO u SELECT DISTINCT k, 0 FROM ev ORDER BY 1", ..KEYED },
-        Case { statements: "INSERT INTO t SELECT k, v FROM ev", ..KEYED },
-        Case { statements: "INSERT INTO t SELECT k, v FROM ev ON CONFLICT DO NOTHING", ..KEYED },
-        Case { statements: "INSERT INTO t SELECT k, v FROM ev ON CONFLICT (k) DO UPDATE SET v = excluded.v", ..KEYED },
+        Case { u_columns: "id serial, k int", statements: "INSERT INTO u (k) SELECT abs(k) FROM ev", ..DEFAULT_CASE },
+        Case { statements: "INSERT INTO u SELECT DISTINCT k, 0 FROM ev ORDER BY 1", ..DEFAULT_CASE },
+        Case { statements: "INSERT INTO t SELECT k, v FROM ev", ..DEFAULT_CASE },
+        Case { statements: "INSERT INTO t SELECT k, v FROM ev ON CONFLICT DO NOTHING", ..DEFAULT_CASE },
+        Case {
+            statements: "INSERT INTO t SELECT k, v FROM ev ON CONFLICT (k) DO UPDATE SET v = excluded.v",
+            ..DEFAULT_CASE
+        },
         // Summing a whole batch would hide the negative value of key 3 and the NULL of key 1.
         Case {
-            t: "k int PRIMARY KEY, v bigint CHECK (v >= 0)",
+            t_columns: "k int PRIMARY KEY, v bigint CHECK (v >= 0)",
             statements: "INSERT INTO t SELECT k, sum(v) FROM ev GROUP BY k \
                          ON CONFLICT (k) DO UPDATE SET v = t.v + excluded.v",
-            ..KEYED
+            ..DEFAULT_CASE
         },
         Case {
             statements: "INSERT INTO t SELECT 0, count(*) FROM ev ON CONFLICT (k) DO UPDATE SET v = t.v + excluded.v",
-            ..KEYED
+            ..DEFAULT_CASE
         },
         Case {
-            rows: "INSERT INTO t VALUES (1, 100), (3, 300)",
-            u: "id serial, v bigint",
+            setup_sql: "INSERT INTO t VALUES (1, 100), (3, 300)",
+            u_columns: "id serial, v bigint",
             statements: "INSERT INTO u (v) SELECT t.v + e.v FROM ev e JOIN t USING (k)",
-            ..KEYED
+            ..DEFAULT_CASE
         },
-        Case { statements: "INSERT INTO u SELECT k::bigint, count(*) FROM ev GROUP BY k::bigint", ..KEYED },
+        Case { statements: "INSERT INTO u SELECT k::bigint, count(*) FROM ev GROUP BY k::bigint", ..DEFAULT_CASE },
         // The planner rejects the batched form of this statement, so the consumer falls back to single events.
         Case {
-            rows: "INSERT INTO t VALUES (1, 100), (3, 300)",
+            setup_sql: "INSERT INTO t VALUES (1, 100), (3, 300)",
             statements: "INSERT INTO u SELECT ev.k AS event_id, t.v FROM ev JOIN t ON t.k = ev.k",
-            ..KEYED
+            ..DEFAULT_CASE
         },
         // Keys 3 and 6 are referenced before they exist.
         Case {
-            u: "k int, v int REFERENCES t",
+            u_columns: "k int, v int REFERENCES t",
             statements: "INSERT INTO t SELECT k, v FROM ev WHERE op = 'put' ON CONFLICT DO NOTHING; \
                          INSERT INTO u SELECT k, v FROM ev WHERE op = 'ref'",
-            ..KEYED
+            ..DEFAULT_CASE
         },
     ];
-    check(&cases, "t");
+    assert_consumers_match_per_event_results(&cases, "t");
 }
 
 #[test]

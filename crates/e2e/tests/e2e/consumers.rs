@@ -73,15 +73,15 @@ fn consumer_processes_events_as_they_arrive() {
     await_query_result(&mut client, "SELECT count(*) FROM log WHERE n = 1", &["12"]);
     run(&mut client, "REVOKE INSERT ON log FROM ann");
     run(&mut client, "INSERT INTO events VALUES ('like')");
-    let state = "SELECT waiting, rejected, last_error FROM atoll.consumers WHERE name = 'log'";
-    await_query_result(&mut client, state, &["1,0,permission denied for table log"]);
+    let state_sql = "SELECT waiting, rejected, last_error FROM atoll.consumers WHERE name = 'log'";
+    await_query_result(&mut client, state_sql, &["1,0,permission denied for table log"]);
     run(&mut client, "GRANT INSERT ON log TO ann");
     await_query_result(&mut client, "SELECT count(*) FROM log WHERE n = 1", &["13"]);
-    await_query_result(&mut client, state, &["0,0,-"]);
+    await_query_result(&mut client, state_sql, &["0,0,-"]);
     run(&mut client, "ALTER CONSUMER log RESTART");
     await_query_result(&mut client, "SELECT count(*) FROM log WHERE n = 1", &["26"]);
-    let shown = rows(&mut client, "SHOW CREATE CONSUMER log");
-    assert!(shown[0].starts_with("CREATE CONSUMER log ON events AS $$ INSERT INTO log"), "{shown:?}");
+    let definition = rows(&mut client, "SHOW CREATE CONSUMER log");
+    assert!(definition[0].starts_with("CREATE CONSUMER log ON events AS $$ INSERT INTO log"), "{definition:?}");
 }
 
 #[test]
@@ -141,10 +141,10 @@ fn new_consumer_does_not_miss_concurrent_events() {
     run(&mut other, "BEGIN");
     run(&mut other, "INSERT INTO events VALUES (2)");
     std::thread::scope(|scope| {
-        let created = scope.spawn(|| run(&mut client, create));
+        let create_thread = scope.spawn(|| run(&mut client, create));
         std::thread::sleep(Duration::from_millis(200));
         run(&mut other, "COMMIT");
-        created.join().expect("CREATE CONSUMER should succeed");
+        create_thread.join().expect("CREATE CONSUMER should succeed");
     });
     run(&mut other, "INSERT INTO events VALUES (3)");
     await_query_result(&mut other, "SELECT n FROM t ORDER BY n", &["1", "2", "3"]);
@@ -259,10 +259,10 @@ fn events_are_processed_exactly_once_across_crashes() {
     let (mut atoll, postgres) = (Atoll::start(), PostgreSql::start());
     let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
     let mut client = connect(&atoll);
-    let database = mariadb.fresh_database().expect("should create a database");
-    let first = postgres.url();
-    run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{first}')"));
-    run(&mut client, &format!("CREATE SITE maria ENGINE mysql OPTIONS (url '{database}')"));
+    let mariadb_url = mariadb.fresh_database().expect("should create a database");
+    let postgres_url = postgres.url();
+    run(&mut client, &format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{postgres_url}')"));
+    run(&mut client, &format!("CREATE SITE maria ENGINE mysql OPTIONS (url '{mariadb_url}')"));
     run(&mut client, "CREATE TOPIC events (n bigint)");
     // The table has no key, so an event that is processed twice leaves a duplicate row.
     run(
@@ -270,9 +270,9 @@ fn events_are_processed_exactly_once_across_crashes() {
         "CREATE TABLE done (n bigint) PARTITION BY HASH (n) WITH (fragments = 3, sites = 'main, pg, maria')",
     );
     run(&mut client, "CREATE CONSUMER done ON events AS INSERT INTO done SELECT n FROM events");
-    let (began, time) = (Instant::now(), budget("ATOLL_EVENTS_SECONDS", 15));
+    let (started, duration) = (Instant::now(), budget("ATOLL_EVENTS_SECONDS", 15));
     let (mut acknowledged, mut in_doubt, mut round) = (BTreeSet::new(), BTreeSet::new(), 0);
-    while round < 4 || began.elapsed() < time {
+    while round < 4 || started.elapsed() < duration {
         round += 1;
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
@@ -291,8 +291,8 @@ fn events_are_processed_exactly_once_across_crashes() {
                 mariadb.crash();
             } else {
                 let process = server.process_id().expect("server should be running").to_string();
-                let killed = std::process::Command::new("kill").args(["-KILL", &process]).status();
-                assert!(killed.is_ok_and(|status| status.success()));
+                let kill_status = std::process::Command::new("kill").args(["-KILL", &process]).status();
+                assert!(kill_status.is_ok_and(|status| status.success()));
             }
             stop.store(true, Ordering::Relaxed);
             for producer in producers {
@@ -309,29 +309,30 @@ fn events_are_processed_exactly_once_across_crashes() {
     }
     let mut client = connect(&atoll);
     await_query_result(&mut client, "SELECT waiting, rejected FROM atoll.consumers", &["0,0"]);
-    let began = Instant::now();
-    let (done, distinct) = loop {
-        let done: Vec<i64> = rows(&mut client, "SELECT n FROM done").iter().filter_map(|n| n.parse().ok()).collect();
-        let distinct: BTreeSet<i64> = done.iter().copied().collect();
+    let started = Instant::now();
+    let (processed, distinct) = loop {
+        let processed: Vec<i64> =
+            rows(&mut client, "SELECT n FROM done").iter().filter_map(|n| n.parse().ok()).collect();
+        let distinct: BTreeSet<i64> = processed.iter().copied().collect();
         // An external database may not have applied the last commit yet.
-        if acknowledged.is_subset(&distinct) || began.elapsed() > Duration::from_secs(10) {
-            break (done, distinct);
+        if acknowledged.is_subset(&distinct) || started.elapsed() > Duration::from_secs(10) {
+            break (processed, distinct);
         }
         std::thread::sleep(Duration::from_millis(50));
     };
-    assert_eq!(done.len(), distinct.len(), "events were processed twice");
+    assert_eq!(processed.len(), distinct.len(), "events were processed twice");
     let lost: Vec<_> = acknowledged.difference(&distinct).take(10).collect();
     assert!(lost.is_empty(), "lost events: {lost:?}");
     let unexpected: Vec<_> =
         distinct.iter().filter(|n| !acknowledged.contains(n) && !in_doubt.contains(n)).take(10).collect();
     assert!(unexpected.is_empty(), "events that were never sent: {unexpected:?}");
-    println!("{round} crashes, {} events, all processed after {:?}", done.len(), began.elapsed());
+    println!("{round} crashes, {} events, all processed after {:?}", processed.len(), started.elapsed());
     assert!(acknowledged.len() > 100, "too few events were acknowledged: {}", acknowledged.len());
 }
 
 #[test]
 fn refresh_reads_only_changed_fragments() {
-    const READ: &str = "atoll_refresh_fragments_total{outcome=\"read\"}";
+    const FRAGMENTS_READ_METRIC: &str = "atoll_refresh_fragments_total{outcome=\"read\"}";
     let atoll = Atoll::start();
     let mut client = connect(&atoll);
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int, price numeric(8,2)) WITH (fragments = 8)");
@@ -350,7 +351,7 @@ fn refresh_reads_only_changed_fragments() {
         ("BEGIN; INSERT INTO t VALUES (4, 1, 1)", 0.0),
         ("ROLLBACK", 0.0),
     ] {
-        let before = atoll.metric(READ);
+        let before = atoll.metric(FRAGMENTS_READ_METRIC);
         run(&mut client, change);
         run(&mut client, "REFRESH MATERIALIZED VIEW v");
         assert_eq!(
@@ -358,7 +359,7 @@ fn refresh_reads_only_changed_fragments() {
             rows(&mut client, &format!("{query} ORDER BY 1")),
             "{change}"
         );
-        assert_eq!(atoll.metric(READ) - before, fragments, "{change}");
+        assert_eq!(atoll.metric(FRAGMENTS_READ_METRIC) - before, fragments, "{change}");
     }
     run(
         &mut client,

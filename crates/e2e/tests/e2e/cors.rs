@@ -9,8 +9,8 @@ use atoll_e2e::server::{Atoll, atoll_command};
 use atoll_e2e::sql_helpers::{connect, rows, run};
 use std::net::SocketAddr;
 
-const APP: &str = "https://app.example.com";
-const OTHER: &str = "https://other.example.com";
+const LISTED_ORIGIN: &str = "https://app.example.com";
+const UNLISTED_ORIGIN: &str = "https://other.example.com";
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 const JSON: &str = "Content-Type: application/json";
 
@@ -37,22 +37,22 @@ impl Page {
 
 #[track_caller]
 fn assert_readable(response: &HttpResponse, status: u16) {
-    assert_eq!((response.status, response.header(ALLOW_ORIGIN)), (status, Some(APP)), "{response:?}");
-    assert_lists(response, "vary", "origin");
+    assert_eq!((response.status, response.header(ALLOW_ORIGIN)), (status, Some(LISTED_ORIGIN)), "{response:?}");
+    assert_header_contains(response, "vary", "origin");
     assert_eq!(response.header("access-control-allow-credentials"), None);
 }
 
 #[track_caller]
-fn assert_lists(response: &HttpResponse, header: &str, item: &str) {
+fn assert_header_contains(response: &HttpResponse, header: &str, item: &str) {
     let list = response.header(header).unwrap_or_default();
-    assert!(list.split(',').any(|listed| listed.trim() == item), "{header}: {list}");
+    assert!(list.split(',').any(|entry| entry.trim() == item), "{header}: {list}");
 }
 
 #[test]
 fn cors_is_disabled_by_default() {
     let atoll = Atoll::start();
     run(&mut connect(&atoll), "CREATE ENDPOINT GET '/one' AS SELECT 1");
-    let page = Page { server: atoll.http_address(), origin: APP };
+    let page = Page { server: atoll.http_address(), origin: LISTED_ORIGIN };
     for (response, status) in
         [(page.preflight("/one"), 405), (page.send(&["GET /one"], ""), 200), (page.send(&["POST /blobs"], "x"), 403)]
     {
@@ -73,20 +73,20 @@ fn listed_origin_can_use_endpoints_but_not_sql() {
         run(&mut client, sql);
     }
     let server = cluster.node(2).http_address();
-    let (app, other) = (Page { server, origin: APP }, Page { server, origin: OTHER });
+    let (app, other) = (Page { server, origin: LISTED_ORIGIN }, Page { server, origin: UNLISTED_ORIGIN });
 
     for path in ["/", "/things/1", "/blobs", "/blobs/0", "/tokens", "/openapi.json", "/health", "/ready"] {
         let response = app.preflight(path);
         assert_readable(&response, 200);
-        assert_lists(&response, "access-control-allow-methods", "PATCH");
-        assert_lists(&response, "access-control-allow-headers", "authorization");
-        assert_lists(&response, "access-control-allow-headers", "idempotency-key");
+        assert_header_contains(&response, "access-control-allow-methods", "PATCH");
+        assert_header_contains(&response, "access-control-allow-headers", "authorization");
+        assert_header_contains(&response, "access-control-allow-headers", "idempotency-key");
         assert_eq!(other.preflight(path).header(ALLOW_ORIGIN), None, "{path}");
     }
     let created = app.send(&["POST /things/1"], "");
     assert_readable(&created, 204);
     for header in ["atoll-session", "idempotency-replayed", "location", "etag", "content-range"] {
-        assert_lists(&created, "access-control-expose-headers", header);
+        assert_header_contains(&created, "access-control-expose-headers", header);
     }
     for (line, status) in [("POST /things/1", 409), ("GET /nothing", 404), ("GET /things/1", 405), ("GET /tokens", 405)]
     {
@@ -94,8 +94,8 @@ fn listed_origin_can_use_endpoints_but_not_sql() {
     }
     assert_readable(&app.send(&["GET /data/summary"], ""), 200);
     // A cache must not serve this response to a page from another origin.
-    let plain = request(server, &["GET /data/summary"], b"").expect("server should respond");
-    assert_lists(&plain, "vary", "origin");
+    let response_without_origin = request(server, &["GET /data/summary"], b"").expect("server should respond");
+    assert_header_contains(&response_without_origin, "vary", "origin");
 
     // Other origins are still subject to the CSRF checks on requests that need no preflight.
     assert_eq!(other.send(&["POST /things/2"], "").status, 415);
@@ -115,9 +115,10 @@ fn listed_origin_can_use_endpoints_but_not_sql() {
     run(&mut client, "ALTER ROLE atoll PASSWORD 'secret'");
     assert_readable(&app.preflight("/things/2"), 200);
     assert_readable(&app.send(&["POST /things/2"], ""), 401);
-    let issued = app.send(&["POST /tokens", "Authorization: Basic YXRvbGw6c2VjcmV0"], "");
-    assert_readable(&issued, 200);
-    let bearer = format!("Authorization: Bearer {}", issued.field("token").expect("response should contain a token"));
+    let token_response = app.send(&["POST /tokens", "Authorization: Basic YXRvbGw6c2VjcmV0"], "");
+    assert_readable(&token_response, 200);
+    let bearer =
+        format!("Authorization: Bearer {}", token_response.field("token").expect("response should contain a token"));
     assert_readable(&app.send(&["POST /things/2", bearer.as_str()], ""), 204);
 }
 

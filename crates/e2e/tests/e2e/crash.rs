@@ -13,24 +13,25 @@ use std::time::{Duration, Instant};
 
 const CLIENTS: i64 = 6;
 
-fn run_crash_rounds(server: &mut dyn Crash, spread: bool, time: Duration, min_rounds: u32) {
+fn run_crash_rounds(server: &mut dyn Crash, is_distributed: bool, duration: Duration, min_rounds: u32) {
     let seed = std::env::var("ATOLL_CRASH_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or_else(Rng::fresh_seed);
     println!("seed {seed}");
     let mut rng = Rng::new(seed);
     let mut client = server.connect().expect("should connect");
-    for sql in setup(spread, CLIENTS) {
+    for sql in setup(is_distributed, CLIENTS) {
         client.query(&sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
     }
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, seed)).collect();
-    let (began, mut round) = (Instant::now(), 0);
-    let mut slowest = Duration::ZERO;
-    while round < min_rounds || began.elapsed() < time {
+    let (started, mut round) = (Instant::now(), 0);
+    let mut slowest_restart = Duration::ZERO;
+    while round < min_rounds || started.elapsed() < duration {
         round += 1;
         let uptime = Duration::from_millis(rng.between(30, 900) as u64);
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let shared_server: &dyn Server = &*server;
-            let workers: Vec<_> = tellers.iter_mut().map(|t| scope.spawn(|| t.work(shared_server, &stop))).collect();
+            let workers: Vec<_> =
+                tellers.iter_mut().map(|t| scope.spawn(|| t.run_transfers(shared_server, &stop))).collect();
             std::thread::sleep(uptime);
             kill_while_shared(shared_server);
             stop.store(true, Ordering::Relaxed);
@@ -39,16 +40,18 @@ fn run_crash_rounds(server: &mut dyn Crash, spread: bool, time: Duration, min_ro
             }
         });
         server.crash();
-        let restarting = Instant::now();
+        let restart_started = Instant::now();
         server.start_again().unwrap_or_else(|e| panic!("round {round}: could not restart the server: {e}"));
-        slowest = slowest.max(restarting.elapsed());
+        slowest_restart = slowest_restart.max(restart_started.elapsed());
         let mut client = server.connect().expect("should connect after the restart");
         let violations = audit(&mut client, &tellers).unwrap_or_else(|e| panic!("round {round}: {e}"));
         assert!(violations.is_empty(), "after {round} crashes:\n{}", violations.join("\n"));
     }
     let acknowledged: usize = tellers.iter().map(Teller::acknowledged).sum();
-    let refused: u64 = tellers.iter().map(|t| t.retries).sum();
-    println!("{round} crashes, {acknowledged} transfers acknowledged, {refused} rejected; slowest restart {slowest:?}");
+    let retries: u64 = tellers.iter().map(|t| t.retries).sum();
+    println!(
+        "{round} crashes, {acknowledged} transfers acknowledged, {retries} rejected; slowest restart {slowest_restart:?}"
+    );
     assert!(
         acknowledged > 20 * round as usize,
         "too few transfers were acknowledged: {acknowledged} in {round} rounds"
@@ -84,7 +87,7 @@ fn atoll_preserves_data_across_graceful_restart() {
     let mut tellers = vec![Teller::new(0, 1)];
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let worker = scope.spawn(|| tellers[0].work(&atoll, &stop));
+        let worker = scope.spawn(|| tellers[0].run_transfers(&atoll, &stop));
         std::thread::sleep(Duration::from_millis(500));
         stop.store(true, Ordering::Relaxed);
         worker.join().expect("client thread should not panic").expect("transfers should not fail without concurrency");

@@ -4,7 +4,7 @@
 //! Each node shares a network namespace with its clients, so they can always reach it. The tests are skipped if the
 //! current user cannot create namespaces.
 
-use atoll_e2e::bank::{TOTAL, Teller, create_in_cluster, wait_and_audit};
+use atoll_e2e::bank::{TOTAL_BALANCE, Teller, create_in_cluster, wait_and_audit};
 use atoll_e2e::cluster::{CLUSTER_TIMEOUT, Cluster, Node};
 use atoll_e2e::network::Network;
 use atoll_e2e::server::Server;
@@ -24,22 +24,22 @@ const PARTITION_DURATION: Duration = Duration::from_secs(4);
 const MAX_WRITE_STALL: Duration = Duration::from_secs(10);
 
 /// Creates the test network, or returns `None` if the current user lacks the permission.
-fn network() -> io::Result<Option<Network>> {
+fn create_network() -> io::Result<Option<Network>> {
     match Network::new() {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             println!("SKIPPED: permission denied to create network namespaces ({error}); run as root");
             Ok(None)
         }
-        made => made.map(Some),
+        result => result.map(Some),
     }
 }
 
 /// Checks the test network itself, on which the partition test relies.
 #[test]
 fn cut_blocks_only_one_direction() -> TestResult {
-    let Some(network) = network()? else { return Ok(()) };
+    let Some(network) = create_network()? else { return Ok(()) };
     let namespaces = [network.add_host(1)?, network.add_host(2)?];
-    let bind = |id: usize| namespaces[id - 1].within(|| UdpSocket::bind((Network::address(id), 7000)))?;
+    let bind = |id: usize| namespaces[id - 1].run_inside(|| UdpSocket::bind((Network::address(id), 7000)))?;
     let sockets = [bind(1)?, bind(2)?];
     let arrives = |from: usize, to: usize| -> io::Result<bool> {
         sockets[to - 1].set_read_timeout(Some(Duration::from_millis(200)))?;
@@ -56,7 +56,7 @@ fn cut_blocks_only_one_direction() -> TestResult {
 
 #[test]
 fn survives_network_partitions() -> TestResult {
-    let Some(network) = network()? else { return Ok(()) };
+    let Some(network) = create_network()? else { return Ok(()) };
     let cluster = Cluster::start_in_network(NODES, network);
     create_in_cluster(&cluster, NODES as i64)?;
     let mut client = cluster.connect()?;
@@ -67,34 +67,44 @@ fn survives_network_partitions() -> TestResult {
 
     // Returns the current coordinator and the two other nodes. The coordinator can change between scenarios.
     let roles = || cluster.coordinator().map(|first| [first, 1 + first % NODES, 1 + (first + 1) % NODES]);
-    let both = |a, b| [(a, b), (b, a)];
+    let both_directions = |a, b| [(a, b), (b, a)];
 
     let [coordinator, b, c] = roles()?;
     println!("\ncoordinator {coordinator} is partitioned from both other nodes");
-    run_with_partition(&cluster, &mut tellers, &[both(coordinator, b), both(coordinator, c)].concat(), &[b, c])?;
+    run_with_partition(
+        &cluster,
+        &mut tellers,
+        &[both_directions(coordinator, b), both_directions(coordinator, c)].concat(),
+        &[b, c],
+    )?;
 
-    let [a, b, ordinary] = roles()?;
-    println!("\nnode {ordinary} is partitioned from both other nodes (coordinator: {a})");
-    run_with_partition(&cluster, &mut tellers, &[both(ordinary, a), both(ordinary, b)].concat(), &[a, b])?;
+    let [a, b, non_coordinator] = roles()?;
+    println!("\nnode {non_coordinator} is partitioned from both other nodes (coordinator: {a})");
+    run_with_partition(
+        &cluster,
+        &mut tellers,
+        &[both_directions(non_coordinator, a), both_directions(non_coordinator, b)].concat(),
+        &[a, b],
+    )?;
 
     // The third node can reach both and relays their messages, so all nodes keep working.
     let all_nodes = [1, 2, 3];
     let [a, b, c] = roles()?;
     println!("\nnodes {b} and {c} are partitioned from each other (coordinator: {a})");
-    run_with_partition(&cluster, &mut tellers, &both(b, c), &all_nodes)?;
+    run_with_partition(&cluster, &mut tellers, &both_directions(b, c), &all_nodes)?;
 
     // Requests between two nodes that were relayed by the third must recover quickly when that relay is partitioned.
     let [coordinator, relay, other] = roles()?;
     println!("\nnode {relay}, which relayed between coordinator {coordinator} and node {other}, is partitioned");
-    both(coordinator, other).iter().try_for_each(|(from, to)| cluster.network().cut(*from, *to))?;
+    both_directions(coordinator, other).iter().try_for_each(|(from, to)| cluster.network().cut(*from, *to))?;
     std::thread::sleep(PARTITION_DURATION);
-    both(coordinator, other).iter().try_for_each(|(from, to)| cluster.network().heal(*from, *to))?;
-    let links = [both(relay, coordinator), both(relay, other)].concat();
+    both_directions(coordinator, other).iter().try_for_each(|(from, to)| cluster.network().heal(*from, *to))?;
+    let links = [both_directions(relay, coordinator), both_directions(relay, other)].concat();
     run_with_partition(&cluster, &mut tellers, &links, &[coordinator, other])?;
 
     let [coordinator, other, _] = roles()?;
     println!("\ncoordinator {coordinator} and node {other} are partitioned from each other");
-    run_with_partition(&cluster, &mut tellers, &both(coordinator, other), &all_nodes)?;
+    run_with_partition(&cluster, &mut tellers, &both_directions(coordinator, other), &all_nodes)?;
 
     let [coordinator, receiver, _] = roles()?;
     println!("\nmessages from coordinator {coordinator} to node {receiver} are dropped");
@@ -106,7 +116,12 @@ fn survives_network_partitions() -> TestResult {
 
     let [a, b, c] = roles()?;
     println!("\nall nodes are partitioned from each other (last coordinator: {a})");
-    run_with_partition(&cluster, &mut tellers, &[both(a, b), both(b, c), both(c, a)].concat(), &[])?;
+    run_with_partition(
+        &cluster,
+        &mut tellers,
+        &[both_directions(a, b), both_directions(b, c), both_directions(c, a)].concat(),
+        &[],
+    )?;
 
     let acknowledged: Vec<usize> = tellers.iter().map(Teller::acknowledged).collect();
     println!("\ntransfers acknowledged on each node: {acknowledged:?}");
@@ -137,8 +152,8 @@ fn run_with_partition(
         let outcome = cut_and_heal(cluster, links, majority, probes);
         stop.store(true, Ordering::Relaxed);
         // Print the error now, because a client error below would hide it.
-        if let Err(problem) = &outcome {
-            println!("{problem}");
+        if let Err(error) = &outcome {
+            println!("{error}");
         }
         for worker in workers {
             worker.join().expect("client thread should not panic")?;
@@ -159,7 +174,7 @@ fn run_with_partition(
 /// Runs transfers on one node until stopped, reconnecting after each failure.
 fn run_teller(teller: &mut Teller, node: &Node, stop: &AtomicBool) -> Result<(), Error> {
     while !stop.load(Ordering::Relaxed) {
-        teller.work(node, stop)?;
+        teller.run_transfers(node, stop)?;
         std::thread::sleep(Duration::from_millis(5));
     }
     Ok(())
@@ -169,23 +184,23 @@ fn run_teller(teller: &mut Teller, node: &Node, stop: &AtomicBool) -> Result<(),
 fn cut_and_heal(cluster: &Cluster, links: &[(usize, usize)], majority: &[usize], probes: &[Probe]) -> TestResult {
     let (network, all_nodes): (_, Vec<usize>) = (cluster.network(), (1..=NODES).collect());
     wait_for_writes(probes, &all_nodes, CLUSTER_TIMEOUT)?;
-    let cut = Instant::now();
+    let cut_at = Instant::now();
     links.iter().try_for_each(|(from, to)| network.cut(*from, *to))?;
     std::thread::sleep(PARTITION_DURATION);
     let majority_progress = wait_for_writes(probes, majority, MAX_WRITE_STALL);
-    let healed = Instant::now();
+    let healed_at = Instant::now();
     links.iter().try_for_each(|(from, to)| network.heal(*from, *to))?;
     let recovery = wait_for_writes(probes, &all_nodes, CLUSTER_TIMEOUT);
     // A rejoining node may still disrupt the others, so keep measuring.
     std::thread::sleep(Duration::from_secs(1));
     let end = Instant::now();
     for probe in probes {
-        let (write_count, stall) = probe.writes_between(cut, healed);
-        let (_, afterwards) = probe.writes_between(healed, end);
-        let (node, lasted) = (probe.node, healed - cut);
+        let (write_count, stall) = probe.writes_between(cut_at, healed_at);
+        let (_, stall_after_heal) = probe.writes_between(healed_at, end);
+        let (node, partition_duration) = (probe.node, healed_at - cut_at);
         println!(
-            "node {node}: {write_count} writes in {lasted:.1?} of partition; longest stall {stall:.1?} during it, \
-{afterwards:.1?} after it"
+            "node {node}: {write_count} writes in {partition_duration:.1?} of partition; longest stall {stall:.1?} during it, \
+{stall_after_heal:.1?} after it"
         );
         if majority.contains(&node) && stall > MAX_WRITE_STALL {
             return Err(format!("writes on node {node} stalled for {stall:?}").into());
@@ -196,10 +211,10 @@ fn cut_and_heal(cluster: &Cluster, links: &[(usize, usize)], majority: &[usize],
 
 /// Waits until each of `nodes` has completed another write.
 fn wait_for_writes(probes: &[Probe], nodes: &[usize], timeout: Duration) -> TestResult {
-    let began = Instant::now();
+    let started = Instant::now();
     for probe in probes.iter().filter(|probe| nodes.contains(&probe.node)) {
-        while probe.writes_between(began, Instant::now()).0 == 0 {
-            if began.elapsed() > timeout {
+        while probe.writes_between(started, Instant::now()).0 == 0 {
+            if started.elapsed() > timeout {
                 return Err(format!("node {} completed no write within {timeout:?}", probe.node).into());
             }
             std::thread::sleep(Duration::from_millis(10));
@@ -212,14 +227,14 @@ fn wait_for_writes(probes: &[Probe], nodes: &[usize], timeout: Duration) -> Test
 struct Probe {
     node: usize,
     /// The last acknowledged value. No later read may return less.
-    floor: AtomicI64,
+    last_acknowledged: AtomicI64,
     /// The time of each acknowledged write.
-    written: Mutex<Vec<Instant>>,
+    write_times: Mutex<Vec<Instant>>,
 }
 
 impl Probe {
     fn new(node: usize) -> Self {
-        Probe { node, floor: AtomicI64::new(0), written: Mutex::default() }
+        Probe { node, last_acknowledged: AtomicI64::new(0), write_times: Mutex::default() }
     }
 
     fn write(&self, cluster: &Cluster, stop: &AtomicBool) {
@@ -227,56 +242,61 @@ impl Probe {
         while !stop.load(Ordering::Relaxed) {
             let Some(reply) = try_query(&mut client, cluster.node(self.node), &sql) else { continue };
             let n = reply.scalar().and_then(|n| n.parse().ok()).expect("UPDATE should return one number");
-            self.floor.fetch_max(n, Ordering::SeqCst);
-            self.written.lock().expect("mutex should not be poisoned").push(Instant::now());
+            self.last_acknowledged.fetch_max(n, Ordering::SeqCst);
+            self.write_times.lock().expect("mutex should not be poisoned").push(Instant::now());
         }
     }
 
     /// Returns the number of writes between `from` and `to`, and the longest interval without a write.
     fn writes_between(&self, from: Instant, to: Instant) -> (usize, Duration) {
-        let written = self.written.lock().expect("mutex should not be poisoned");
-        let in_range: Vec<Instant> = written.iter().copied().filter(|at| (from..to).contains(at)).collect();
-        let ends = std::iter::once(from).chain(in_range.iter().copied()).zip(in_range.iter().copied().chain([to]));
-        (in_range.len(), ends.map(|(a, b)| b - a).max().unwrap_or_default())
+        let write_times = self.write_times.lock().expect("mutex should not be poisoned");
+        let in_range: Vec<Instant> = write_times.iter().copied().filter(|time| (from..to).contains(time)).collect();
+        let intervals = std::iter::once(from).chain(in_range.iter().copied()).zip(in_range.iter().copied().chain([to]));
+        (in_range.len(), intervals.map(|(a, b)| b - a).max().unwrap_or_default())
     }
 }
 
 /// Reads repeatedly through one node. Checks that the sum of all accounts is constant and that each probe is at least
 /// its last acknowledged value. Returns the number of successful reads.
 fn check_reads(cluster: &Cluster, id: usize, probes: &[Probe], stop: &AtomicBool) -> Result<usize, String> {
-    let (mut seen, mut client) = (0, None);
+    let (mut successful_reads, mut client) = (0, None);
     while !stop.load(Ordering::Relaxed) {
         if let Some(sum) = try_query(&mut client, cluster.node(id), "SELECT sum(balance) FROM accounts") {
-            if sum.scalar() != Some(&TOTAL.to_string()) {
-                return Err(format!("node {id} read a sum of {:?} instead of {TOTAL}", sum.rows));
+            if sum.scalar() != Some(&TOTAL_BALANCE.to_string()) {
+                return Err(format!("node {id} read a sum of {:?} instead of {TOTAL_BALANCE}", sum.rows));
             }
-            seen += 1;
+            successful_reads += 1;
         }
-        let floors: Vec<i64> = probes.iter().map(|probe| probe.floor.load(Ordering::SeqCst)).collect();
+        let acknowledged_values: Vec<i64> =
+            probes.iter().map(|probe| probe.last_acknowledged.load(Ordering::SeqCst)).collect();
         if let Some(reply) = try_query(&mut client, cluster.node(id), "SELECT n FROM probe ORDER BY id") {
             let current = reply.rows.iter().map(|row| row[0].as_deref().and_then(|n| n.parse().ok()).unwrap_or(-1));
-            if current.clone().count() != NODES || current.zip(&floors).any(|(current, floor)| current < *floor) {
+            if current.clone().count() != NODES
+                || current.zip(&acknowledged_values).any(|(current, acknowledged)| current < *acknowledged)
+            {
                 let rows = reply.rows;
-                return Err(format!("node {id} read stale probe values {rows:?} after {floors:?} were acknowledged"));
+                return Err(format!(
+                    "node {id} read stale probe values {rows:?} after {acknowledged_values:?} were acknowledged"
+                ));
             }
-            seen += 1;
+            successful_reads += 1;
         }
     }
-    Ok(seen)
+    Ok(successful_reads)
 }
 
 /// Runs `sql` on the existing connection, or on a new one if there is none. Returns `None` on any error.
 fn try_query(client: &mut Option<Client>, node: &Node, sql: &str) -> Option<Reply> {
-    let current = client.take().map_or_else(|| node.connect(), Ok);
-    let result = current.and_then(|mut current| {
-        current.set_timeout(Duration::from_secs(5))?;
-        let reply = current.query(sql)?;
-        Ok((current, reply))
+    let connection = client.take().map_or_else(|| node.connect(), Ok);
+    let result = connection.and_then(|mut connection| {
+        connection.set_timeout(Duration::from_secs(5))?;
+        let reply = connection.query(sql)?;
+        Ok((connection, reply))
     });
-    let Ok((current, reply)) = result else {
+    let Ok((connection, reply)) = result else {
         std::thread::sleep(Duration::from_millis(10));
         return None;
     };
-    *client = Some(current);
+    *client = Some(connection);
     Some(reply)
 }

@@ -19,7 +19,7 @@ fn rejects_second_process_on_same_data_directory() {
 }
 
 /// Runs `atoll serve` on `data`. If it exits within `timeout`, returns whether it succeeded, and its output.
-fn serve(data: &Path, time: Duration) -> Option<(bool, String)> {
+fn serve(data: &Path, timeout: Duration) -> Option<(bool, String)> {
     let log = tempfile::NamedTempFile::new().expect("should create the log file");
     let output = log.reopen().expect("should reopen the log file");
     let mut child = atoll_command()
@@ -30,12 +30,12 @@ fn serve(data: &Path, time: Duration) -> Option<(bool, String)> {
         .stderr(output)
         .spawn()
         .expect("server should start");
-    let began = Instant::now();
+    let started = Instant::now();
     let status = loop {
         if let Some(status) = child.try_wait().expect("should get the exit status") {
             break Some(status.success());
         }
-        if began.elapsed() > time {
+        if started.elapsed() > timeout {
             break None;
         }
         std::thread::sleep(Duration::from_millis(50));
@@ -45,14 +45,14 @@ fn serve(data: &Path, time: Duration) -> Option<(bool, String)> {
     status.map(|s| (s, text))
 }
 
-fn files(directory: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+fn list_files(directory: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
-        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
+        if path.is_dir() { paths.extend(list_files(&path)) } else { paths.push(path) }
     }
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
 /// After bits are flipped in a data file, the server either reports an error or returns the original rows. It never
@@ -71,16 +71,16 @@ fn detects_corrupted_data_directory() {
         run(&mut client, "CREATE TABLE precious (id int PRIMARY KEY, t text)");
         run(&mut client, &format!("INSERT INTO precious SELECT g, 'row ' || g FROM generate_series(1, {ROWS}) g"));
         atoll.terminate().expect("server should stop on SIGTERM");
-        let damaged: Vec<PathBuf> =
-            files(&atoll.data()).into_iter().filter(|f| f.metadata().is_ok_and(|m| m.len() > 64)).collect();
-        let file = rng.pick(&damaged).clone();
+        let candidates: Vec<PathBuf> =
+            list_files(&atoll.data()).into_iter().filter(|f| f.metadata().is_ok_and(|m| m.len() > 64)).collect();
+        let file = rng.pick(&candidates).clone();
         let mut bytes = std::fs::read(&file).expect("should read the data file");
-        let at = rng.below(bytes.len());
-        for byte in bytes.iter_mut().skip(at).take(16) {
+        let offset = rng.below(bytes.len());
+        for byte in bytes.iter_mut().skip(offset).take(16) {
             *byte ^= 0xa5;
         }
         std::fs::write(&file, &bytes).expect("should write the corrupted file");
-        let context = format!("round {round}, byte {at} of {}", file.display());
+        let context = format!("round {round}, byte {offset} of {}", file.display());
         if let Err(e) = atoll.restart() {
             assert!(!e.to_string().contains("panicked"), "{context}: {e}");
             failed += 1;
@@ -142,13 +142,13 @@ fn full_disk_returns_error() {
     };
     // If the failed statement's commit outcome was unknown, its rows may be present after a restart, but either all or
     // none of them.
-    let possible = [acknowledged, acknowledged + 500];
+    let possible_counts = [acknowledged, acknowledged + 500];
     let mut other = atoll.connect().expect("server should accept new connections");
-    assert!(possible.contains(&count(&mut other)), "{} rows after {acknowledged}", count(&mut other));
+    assert!(possible_counts.contains(&count(&mut other)), "{} rows after {acknowledged}", count(&mut other));
     atoll.kill();
     atoll.resize_disk(1024).expect("should enlarge the disk");
     atoll.restart().expect("server should restart");
     let mut client = atoll.connect().expect("should connect");
-    assert!(possible.contains(&count(&mut client)), "{} rows after {acknowledged}", count(&mut client));
+    assert!(possible_counts.contains(&count(&mut client)), "{} rows after {acknowledged}", count(&mut client));
     client.query("INSERT INTO growing VALUES (-1, 'room again')").expect("INSERT should succeed");
 }

@@ -9,19 +9,19 @@ use std::path::{Path, PathBuf};
 fn permissions(path: &Path) -> Vec<(PathBuf, u32)> {
     // Skip files that are deleted during the scan.
     let Ok(metadata) = fs::symlink_metadata(path) else { return vec![] };
-    let mut found = vec![(path.to_owned(), metadata.permissions().mode() & 0o777)];
+    let mut entries = vec![(path.to_owned(), metadata.permissions().mode() & 0o777)];
     if metadata.is_dir() {
-        found.extend(fs::read_dir(path).into_iter().flatten().flatten().flat_map(|entry| permissions(&entry.path())));
+        entries.extend(fs::read_dir(path).into_iter().flatten().flatten().flat_map(|entry| permissions(&entry.path())));
     }
-    found
+    entries
 }
 
 /// Returns true if the current umask makes new files world-readable. Otherwise the test would pass trivially.
 fn umask_allows_world_read() -> bool {
     let directory = tempfile::tempdir().expect("should create a temporary directory");
-    let usual = directory.path().join("usual");
-    fs::create_dir(&usual).expect("should create a directory");
-    let readable = permissions(&usual).iter().any(|(_, mode)| mode & 0o005 == 0o005);
+    let default_directory = directory.path().join("usual");
+    fs::create_dir(&default_directory).expect("should create a directory");
+    let readable = permissions(&default_directory).iter().any(|(_, mode)| mode & 0o005 == 0o005);
     if !readable {
         println!("not tested: the umask already denies access to other users");
     }
@@ -54,17 +54,17 @@ fn only_owner_can_read_server_files() {
             let mut client = atoll.connect().expect("should connect");
             statements.iter().for_each(|sql| drop(client.query(sql).unwrap_or_else(|e| panic!("{sql}: {e}"))));
         }
-        let all = permissions(&atoll.data());
-        assert!(all.len() > 10, "{all:?}");
-        let wanted = |path: &Path| if path.is_dir() { 0o700 } else { 0o600 };
-        let others: Vec<_> = all.iter().filter(|(path, mode)| *mode != wanted(path)).collect();
-        let shown: Vec<_> = others.iter().map(|(path, mode)| format!("{mode:o} {}", path.display())).collect();
+        let entries = permissions(&atoll.data());
+        assert!(entries.len() > 10, "{entries:?}");
+        let expected_mode = |path: &Path| if path.is_dir() { 0o700 } else { 0o600 };
+        let exposed: Vec<_> = entries.iter().filter(|(path, mode)| *mode != expected_mode(path)).collect();
+        let lines: Vec<_> = exposed.iter().map(|(path, mode)| format!("{mode:o} {}", path.display())).collect();
         assert!(
-            others.is_empty(),
+            exposed.is_empty(),
             "{} of {} files are readable by other users:\n{}",
-            others.len(),
-            all.len(),
-            shown.join("\n")
+            exposed.len(),
+            entries.len(),
+            lines.join("\n")
         );
         assert_eq!(warnings(&atoll), [""; 0], "expected no warnings");
     }

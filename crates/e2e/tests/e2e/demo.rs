@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A node of the demo cluster, parsed from the demo's output.
 #[derive(Debug)]
 struct Node {
-    process: u32,
+    pid: u32,
     sql: SocketAddr,
 }
 
@@ -41,9 +41,9 @@ impl Demo {
         command.arg(directory.path().join("data")).args(["--sql-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"]);
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).process_group(0);
         let mut demo = Demo { process: command.spawn()?, nodes: vec![], directory };
-        let began = Instant::now();
+        let started = Instant::now();
         while !demo.output().contains("Ctrl-C stops it") {
-            if began.elapsed() > TIMEOUT || demo.process.try_wait()?.is_some() {
+            if started.elapsed() > TIMEOUT || demo.process.try_wait()?.is_some() {
                 return Err(format!("the demo is not ready:\n{}", demo.output()).into());
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -59,11 +59,11 @@ impl Demo {
     }
 
     fn wait_for_exit(&mut self) -> Result<ExitStatus, Box<dyn std::error::Error>> {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             match self.process.try_wait()? {
                 Some(status) => return Ok(status),
-                None if began.elapsed() > TIMEOUT => {
+                None if started.elapsed() > TIMEOUT => {
                     return Err(format!("the demo did not exit:\n{}", self.output()).into());
                 }
                 None => std::thread::sleep(Duration::from_millis(20)),
@@ -89,7 +89,7 @@ fn signal(signal: &str, target: &str) -> io::Result<ExitStatus> {
 fn parse_node_line(line: &str) -> Option<Node> {
     let (process, rest) = line.trim().strip_prefix("node ")?.split_once(", process ")?.1.split_once(": psql -h ")?;
     let (host, port) = rest.split_once(" -U ")?.0.split_once(" -p ")?;
-    Some(Node { process: process.parse().ok()?, sql: format!("{host}:{port}").parse().ok()? })
+    Some(Node { pid: process.parse().ok()?, sql: format!("{host}:{port}").parse().ok()? })
 }
 
 /// Runs each of the demo's queries on `node` and returns their rows.
@@ -102,10 +102,10 @@ fn run_queries(node: &Node) -> Result<Vec<Vec<Row>>, Error> {
 
 /// Like `run_queries`, but retries the transient errors that occur during failover.
 fn run_queries_with_retry(node: &Node) -> Result<Vec<Vec<Row>>, Error> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         match run_queries(node) {
-            Err(error) if matches!(error.sqlstate(), Some("57R01" | "40001")) && began.elapsed() < TIMEOUT => {}
+            Err(error) if matches!(error.sqlstate(), Some("57R01" | "40001")) && started.elapsed() < TIMEOUT => {}
             outcome => return outcome,
         }
     }
@@ -118,11 +118,11 @@ fn demo_survives_loss_of_any_node() -> TestResult {
         assert!(demo.output().contains("even after one of them has failed"), "{}", demo.output());
         let before = run_queries(&demo.nodes[victim])?;
         assert!(before.len() == 8 && before.iter().all(|rows| !rows.is_empty()), "{before:?}");
-        signal("-KILL", &demo.nodes[victim].process.to_string())?;
-        for (at, node) in demo.nodes.iter().enumerate().filter(|(at, _)| *at != victim) {
+        signal("-KILL", &demo.nodes[victim].pid.to_string())?;
+        for (node_index, node) in demo.nodes.iter().enumerate().filter(|(node_index, _)| *node_index != victim) {
             let after = run_queries_with_retry(node)
-                .map_err(|e| format!("node {} without node {}: {e}", at + 1, victim + 1))?;
-            assert_eq!(after, before, "node {} without node {}", at + 1, victim + 1);
+                .map_err(|e| format!("node {} without node {}: {e}", node_index + 1, victim + 1))?;
+            assert_eq!(after, before, "node {} without node {}", node_index + 1, victim + 1);
             // Writes keep working too.
             Client::connect(node.sql, "atoll", "atoll")?.query("UPDATE users SET grade = 'x'")?;
         }
@@ -145,25 +145,26 @@ fn replicas_of_new_tables_are_on_different_nodes() -> TestResult {
         client.query(&format!("CREATE TABLE {table} (id int PRIMARY KEY) WITH ({options})"))?;
         client.query(&format!("INSERT INTO {table} VALUES (1)"))?;
     }
-    let on_one_node = "SELECT r.fragment_id FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site \
+    let same_node_sql = "SELECT r.fragment_id FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site \
         WHERE r.table_name IN ('whole', 'paired', 'no_leader') GROUP BY r.fragment_id, s.node HAVING count(*) > 1";
-    let shared = client.query(on_one_node)?.rows;
-    assert!(shared.is_empty(), "{shared:?}");
+    let same_node_fragments = client.query(same_node_sql)?.rows;
+    assert!(same_node_fragments.is_empty(), "{same_node_fragments:?}");
     Ok(())
 }
 
 #[test]
 fn clean_shutdown_logs_no_warnings() -> TestResult {
     // Three cases: Ctrl-C signals all processes, a service manager signals only the demo, or one node is stopped first.
-    for (name, is_ctrl_c, first) in [("Ctrl-C", true, None), ("SIGTERM", false, None), ("a node first", false, Some(1))]
+    for (name, is_ctrl_c, node_stopped_first) in
+        [("Ctrl-C", true, None), ("SIGTERM", false, None), ("a node first", false, Some(1))]
     {
         let mut demo = Demo::start()?;
         let before = demo.output().len();
-        if let Some(node) = first {
-            signal("-TERM", &demo.nodes[node].process.to_string())?;
+        if let Some(node) = node_stopped_first {
+            signal("-TERM", &demo.nodes[node].pid.to_string())?;
             // Query the remaining nodes so that they notice the stopped node.
             let remaining: Vec<&Node> =
-                demo.nodes.iter().enumerate().filter(|(at, _)| *at != node).map(|(_, n)| n).collect();
+                demo.nodes.iter().enumerate().filter(|(node_index, _)| *node_index != node).map(|(_, n)| n).collect();
             for node in &remaining {
                 run_queries(node)?;
             }

@@ -5,7 +5,7 @@
 //! `ATOLL_DIFF_SEED=N` runs the program for one seed.
 
 use atoll_e2e::budget;
-use atoll_e2e::diff::{Dialect, Pair, Program, Tally};
+use atoll_e2e::diff::{Dialect, Program, RunStats, ServerPair};
 use atoll_e2e::mariadb::MariaDb;
 use atoll_e2e::rng::Rng;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
@@ -18,51 +18,61 @@ struct ProgramFamily {
     /// At most one in this many statements may be rejected as unsupported.
     unsupported_one_in: usize,
     /// The first seed and the number of programs in a default run.
-    fixed: (u64, usize),
+    default_run: (u64, usize),
     /// The number of programs when `ATOLL_TEST_THOROUGH` is set.
-    thorough: usize,
+    thorough_count: usize,
 }
 
 const GENERAL_PROGRAMS: ProgramFamily =
-    ProgramFamily { generate: Program::new, unsupported_one_in: 50, fixed: (1, 20), thorough: 60 };
+    ProgramFamily { generate: Program::new, unsupported_one_in: 50, default_run: (1, 20), thorough_count: 60 };
 
-const REPEATED_QUERY_PROGRAMS: ProgramFamily =
-    ProgramFamily { generate: Program::with_repeated_queries, unsupported_one_in: 50, fixed: (1, 15), thorough: 40 };
+const REPEATED_QUERY_PROGRAMS: ProgramFamily = ProgramFamily {
+    generate: Program::with_repeated_queries,
+    unsupported_one_in: 50,
+    default_run: (1, 15),
+    thorough_count: 40,
+};
 
-const NAME_RESOLUTION_PROGRAMS: ProgramFamily =
-    ProgramFamily { generate: Program::name_resolution, unsupported_one_in: 30, fixed: (14, 5), thorough: 5 };
+const NAME_RESOLUTION_PROGRAMS: ProgramFamily = ProgramFamily {
+    generate: Program::name_resolution,
+    unsupported_one_in: 30,
+    default_run: (14, 5),
+    thorough_count: 5,
+};
 
 /// Environment variables that switch from fixed to random seeds.
 const TIME_BUDGET_VARIABLES: [&str; 3] = ["ATOLL_DIFF_SECONDS", "ATOLL_DIFF_SITES_SECONDS", "ATOLL_DIFF_SELF_SECONDS"];
 
-fn compare(pair: Pair, programs: &ProgramFamily, test: &str, time: Duration) -> Tally {
+fn compare(pair: ServerPair, programs: &ProgramFamily, test: &str, duration: Duration) -> RunStats {
     let explicit_seed: Option<u64> = std::env::var("ATOLL_DIFF_SEED").ok().and_then(|s| s.parse().ok());
-    let explores = TIME_BUDGET_VARIABLES.iter().any(|name| std::env::var_os(name).is_some());
-    let wanted = if atoll_e2e::is_thorough() { programs.thorough } else { programs.fixed.1 };
-    let fixed = Some((programs.fixed.0, wanted)).filter(|_| explicit_seed.is_none() && !explores);
-    let first = explicit_seed.or(fixed.map(|(first, _)| first)).unwrap_or_else(Rng::fresh_seed);
-    let (began, mut tally, mut count) = (Instant::now(), Tally::default(), 0);
+    let uses_random_seeds = TIME_BUDGET_VARIABLES.iter().any(|name| std::env::var_os(name).is_some());
+    let program_count = if atoll_e2e::is_thorough() { programs.thorough_count } else { programs.default_run.1 };
+    let fixed_run =
+        Some((programs.default_run.0, program_count)).filter(|_| explicit_seed.is_none() && !uses_random_seeds);
+    let first = explicit_seed.or(fixed_run.map(|(first, _)| first)).unwrap_or_else(Rng::fresh_seed);
+    let (started, mut stats, mut count) = (Instant::now(), RunStats::default(), 0);
     for seed in first.. {
         let program = (programs.generate)(seed);
         match pair.run(&program) {
-            Ok(one) => tally.add(one),
+            Ok(program_stats) => stats.add(program_stats),
             Err(difference) => {
                 let (program, difference) = pair.shrink(&program, difference);
                 let statements: Vec<String> = program.statements.iter().map(ToString::to_string).collect();
                 panic!(
                     "seed {seed}: after\n\n{}\n\n{}\n\nto repeat: ATOLL_DIFF_SEED={seed} scripts/test --test e2e {test}",
                     statements.join("\n"),
-                    difference.text
+                    difference.description
                 );
             }
         }
         count += 1;
-        if explicit_seed.is_some() || fixed.map_or(began.elapsed() > time, |(_, programs)| count >= programs) {
+        if explicit_seed.is_some() || fixed_run.map_or(started.elapsed() > duration, |(_, programs)| count >= programs)
+        {
             break;
         }
     }
-    println!("from seed {first}: {count} programs, {tally:?}");
-    tally
+    println!("from seed {first}: {count} programs, {stats:?}");
+    stats
 }
 
 #[test]
@@ -76,30 +86,30 @@ fn postgres_equals_itself() {
             .query(&format!("ALTER DATABASE postgres SET enable_{setting} = off"))
             .expect("ALTER DATABASE should succeed");
     }
-    let pair = Pair { original: &a, tested: &b, dialect: Dialect::PostgreSql };
+    let pair = ServerPair { reference: &a, under_test: &b, dialect: Dialect::PostgreSql };
     for programs in [GENERAL_PROGRAMS, NAME_RESOLUTION_PROGRAMS] {
-        let tally = compare(pair, &programs, "postgres_equals_itself", budget("ATOLL_DIFF_SELF_SECONDS", 5));
-        assert!(tally.failed * 3 < tally.same, "most statements fail: {tally:?}");
+        let stats = compare(pair, &programs, "postgres_equals_itself", budget("ATOLL_DIFF_SELF_SECONDS", 5));
+        assert!(stats.failed_on_both * 3 < stats.matching, "most statements fail: {stats:?}");
     }
 }
 
 /// Compares PostgreSQL with an Atoll server that has three sites. Each element of `sites` is the part of a CREATE SITE
 /// statement after the name.
-fn compare_over_sites(sites: [String; 3], programs: &ProgramFamily, test: &str, time: Duration) {
-    compare_on_server(&Atoll::start(), sites, programs, test, time);
+fn compare_over_sites(sites: [String; 3], programs: &ProgramFamily, test: &str, duration: Duration) {
+    compare_on_server(&Atoll::start(), sites, programs, test, duration);
 }
 
-fn compare_on_server(atoll: &Atoll, sites: [String; 3], programs: &ProgramFamily, test: &str, time: Duration) {
+fn compare_on_server(atoll: &Atoll, sites: [String; 3], programs: &ProgramFamily, test: &str, duration: Duration) {
     let postgres = PostgreSql::start();
     let mut client = atoll.connect().expect("should connect");
     for (n, site) in (1..).zip(sites) {
         client.query(&format!("CREATE SITE s{n} {site}")).expect("CREATE SITE should succeed");
     }
-    let pair = Pair { original: &postgres, tested: atoll, dialect: Dialect::Atoll };
-    let tally = compare(pair, programs, test, time);
+    let pair = ServerPair { reference: &postgres, under_test: atoll, dialect: Dialect::Atoll };
+    let stats = compare(pair, programs, test, duration);
     assert!(
-        tally.unsupported * programs.unsupported_one_in < tally.same,
-        "too many statements were rejected as unsupported: {tally:?}"
+        stats.unsupported * programs.unsupported_one_in < stats.matching,
+        "too many statements were rejected as unsupported: {stats:?}"
     );
 }
 
@@ -107,7 +117,7 @@ fn embedded() -> String {
     "ENGINE embedded".to_owned()
 }
 
-fn database(server: &mut PostgreSql) -> String {
+fn postgres_database(server: &mut PostgreSql) -> String {
     server.fresh_database();
     format!("ENGINE postgres OPTIONS (url '{}')", server.url())
 }
@@ -150,7 +160,7 @@ fn name_resolution_matches_postgres() {
 fn over_postgresql_servers() {
     let (mut one, mut two) = (PostgreSql::start(), PostgreSql::start());
     compare_over_sites(
-        [database(&mut one), database(&mut two), database(&mut one)],
+        [postgres_database(&mut one), postgres_database(&mut two), postgres_database(&mut one)],
         &GENERAL_PROGRAMS,
         "over_postgresql_servers",
         external_sites_budget(),
@@ -167,14 +177,14 @@ fn over_mariadb_servers() {
 #[test]
 fn over_mixed_engines() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
-    let sites = [database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
+    let sites = [postgres_database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
     compare_over_sites(sites, &GENERAL_PROGRAMS, "over_mixed_engines", external_sites_budget());
 }
 
 #[test]
 fn name_resolution_matches_over_mixed_engines() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
-    let sites = [database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
+    let sites = [postgres_database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
     compare_over_sites(
         sites,
         &NAME_RESOLUTION_PROGRAMS,
@@ -191,8 +201,9 @@ fn check_result_cache(sites: [String; 3], test: &str) {
     compare_on_server(&atoll, sites, &REPEATED_QUERY_PROGRAMS, test, external_sites_budget());
     let stats = atoll.connect().and_then(|mut client| client.query("SELECT hits, misses FROM atoll.cache"));
     let stats = stats.expect("atoll.cache should be readable");
-    let number =
-        |at: usize| stats.rows[0][at].as_deref().and_then(|n| n.parse::<u64>().ok()).expect("value should be a number");
+    let number = |column: usize| {
+        stats.rows[0][column].as_deref().and_then(|n| n.parse::<u64>().ok()).expect("value should be a number")
+    };
     let (hits, misses) = (number(0), number(1));
     println!("{hits} hits, {misses} misses");
     assert!(hits > (hits + misses) / MAX_LOOKUPS_PER_HIT, "cache hit rate is too low: {hits} hits, {misses} misses");
@@ -206,6 +217,6 @@ fn cached_results_are_correct() {
 #[test]
 fn cached_results_are_correct_over_mixed_engines() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
-    let sites = [database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
+    let sites = [postgres_database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
     check_result_cache(sites, "cached_results_are_correct_over_mixed_engines");
 }

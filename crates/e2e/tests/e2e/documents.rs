@@ -9,25 +9,25 @@ use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::wire::Client;
 use std::fs;
 
-enum Part {
+enum DocumentPart {
     Sql(String),
     ExpectedRows(Vec<String>),
     ExpectedError { statement: String, sqlstate: String },
 }
 
 /// Returns the checkable parts of a document with their line numbers.
-fn parts(text: &str) -> Vec<(usize, Part)> {
+fn parse_parts(text: &str) -> Vec<(usize, DocumentPart)> {
     let mut parts = vec![];
     let mut lines = text.lines().enumerate();
     let mut follows_sql = false;
-    while let Some((at, line)) = lines.next() {
+    while let Some((line_index, line)) = lines.next() {
         let mut block = || lines.by_ref().map(|(_, line)| line).take_while(|line| *line != "```").collect::<Vec<_>>();
         match line {
-            "```sql" => parts.push((at + 1, Part::Sql(block().join("\n")))),
+            "```sql" => parts.push((line_index + 1, DocumentPart::Sql(block().join("\n")))),
             "```text" if follows_sql => {
                 parts.push((
-                    at + 1,
-                    Part::ExpectedRows(block().iter().map(|line| line.trim_end().to_string()).collect()),
+                    line_index + 1,
+                    DocumentPart::ExpectedRows(block().iter().map(|line| line.trim_end().to_string()).collect()),
                 ));
             }
             _ if line.starts_with("```") => drop(block()),
@@ -38,8 +38,9 @@ fn parts(text: &str) -> Vec<(usize, Part)> {
                     && sqlstate.len() == 5
                     && sqlstate.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit())
                 {
-                    let expected_error = Part::ExpectedError { statement: statement.into(), sqlstate: sqlstate.into() };
-                    parts.push((at + 1, expected_error));
+                    let expected_error =
+                        DocumentPart::ExpectedError { statement: statement.into(), sqlstate: sqlstate.into() };
+                    parts.push((line_index + 1, expected_error));
                 }
             }
         }
@@ -54,34 +55,34 @@ fn run(client: &mut Client, sql: &str) -> Result<Vec<String>, String> {
     let text: String = sql.lines().filter(|line| !line.starts_with("--")).flat_map(|line| [line, "\n"]).collect();
     for statement in text.split(";\n").map(str::trim).filter(|statement| !statement.is_empty()) {
         let reply = client.query(statement).map_err(|error| format!("{statement}: {error}"))?;
-        let shown = |value: &Option<String>| value.clone().unwrap_or_default();
-        rows = reply.rows.iter().map(|row| row.iter().map(shown).collect::<Vec<_>>().join(" | ")).collect();
+        let format_value = |value: &Option<String>| value.clone().unwrap_or_default();
+        rows = reply.rows.iter().map(|row| row.iter().map(format_value).collect::<Vec<_>>().join(" | ")).collect();
     }
     Ok(rows)
 }
 
 /// Checks the examples in a document and panics with a list of all mismatches. Returns the number of parts checked.
-fn check(name: &str) -> usize {
+fn check_document(name: &str) -> usize {
     let path = format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"));
     let text = fs::read_to_string(&path).unwrap_or_else(|e| panic!("{path}: {e}"));
     let atoll = Atoll::start();
     let mut client = atoll.connect().expect("should connect");
     let (mut mismatches, mut rows) = (vec![], vec![]);
-    let parts = parts(&text);
+    let parts = parse_parts(&text);
     for (line, part) in &parts {
         match part {
-            Part::Sql(sql) if sql.contains("://") => {
+            DocumentPart::Sql(sql) if sql.contains("://") => {
                 mismatches.push(format!("{name}:{line}: example refers to an external service"))
             }
-            Part::Sql(sql) => match run(&mut client, sql) {
-                Ok(found) => rows = found,
+            DocumentPart::Sql(sql) => match run(&mut client, sql) {
+                Ok(actual) => rows = actual,
                 Err(error) => mismatches.push(format!("{name}:{line}: {error}")),
             },
-            Part::ExpectedRows(expected) if *expected != rows => {
+            DocumentPart::ExpectedRows(expected) if *expected != rows => {
                 mismatches.push(format!("{name}:{line}: the actual result is\n{}", rows.join("\n")));
             }
-            Part::ExpectedRows(_) => {}
-            Part::ExpectedError { statement, sqlstate } => match client.query(statement) {
+            DocumentPart::ExpectedRows(_) => {}
+            DocumentPart::ExpectedError { statement, sqlstate } => match client.query(statement) {
                 Err(error) if error.sqlstate() == Some(sqlstate) => {}
                 Err(error) => mismatches.push(format!("{name}:{line}: {statement}: expected {sqlstate}, got {error}")),
                 Ok(_) => mismatches.push(format!("{name}:{line}: {statement}: expected an error")),
@@ -93,21 +94,21 @@ fn check(name: &str) -> usize {
 }
 
 #[test]
-fn sql() {
-    assert!(check("docs/sql.md") > 40, "the page's examples were not found");
+fn sql_reference_examples_work() {
+    assert!(check_document("docs/sql.md") > 40, "the page's examples were not found");
 }
 
 #[test]
-fn applications() {
-    assert!(check("docs/applications.md") > 5, "the page's examples were not found");
+fn applications_guide_examples_work() {
+    assert!(check_document("docs/applications.md") > 5, "the page's examples were not found");
 }
 
 #[test]
-fn splitting() {
-    assert!(check("docs/splitting.md") > 15, "the page's examples were not found");
+fn splitting_guide_examples_work() {
+    assert!(check_document("docs/splitting.md") > 15, "the page's examples were not found");
 }
 
 #[test]
-fn readme() {
-    assert!(check("README.md") > 0, "the page's example was not found");
+fn readme_examples_work() {
+    assert!(check_document("README.md") > 0, "the page's example was not found");
 }

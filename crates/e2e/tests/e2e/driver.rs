@@ -32,7 +32,7 @@ fn node_reports_that_it_is_not_the_owner() {
                   CREATE TABLE at2 (id int PRIMARY KEY) WITH (fragments = 1, sites = 'node2');
                   CREATE TABLE at_both (id int PRIMARY KEY) WITH (sites = 'main, node2', replication = 'all')";
     run(&mut connect(&cluster), tables);
-    for (node, own, other) in [(1, "at1", "at2"), (2, "at2", "at1")] {
+    for (node, local_table, remote_table) in [(1, "at1", "at2"), (2, "at2", "at1")] {
         let mut client = connect(cluster.node(node));
         run(&mut client, "SET atoll.forwarding = off");
         for sql in [
@@ -42,15 +42,15 @@ fn node_reports_that_it_is_not_the_owner() {
             "DELETE FROM t WHERE id = 0",
         ] {
             let for_table = |table: &str| sql.replace(" t", &format!(" {table}"));
-            let (sqlstate, message) = expect_sql_error(&mut client, &for_table(other));
+            let (sqlstate, message) = expect_sql_error(&mut client, &for_table(remote_table));
             assert!(sqlstate == "55R01" && message.contains(&format!("on node {}", 3 - node)), "{sql}: {message}");
-            run(&mut client, &for_table(own));
+            run(&mut client, &for_table(local_table));
             run(&mut client, &for_table("at_both"));
         }
-        expect_sql_error(&mut client, &format!("INSERT INTO {other} VALUES (1)"));
+        expect_sql_error(&mut client, &format!("INSERT INTO {remote_table} VALUES (1)"));
         run(&mut client, "SET atoll.forwarding = notice");
         assert_eq!(
-            rows(&mut client, &format!("SELECT count(*) FROM {other}")),
+            rows(&mut client, &format!("SELECT count(*) FROM {remote_table}")),
             ["0"],
             "the rejected row must not be written"
         );
@@ -82,28 +82,35 @@ async fn routes_statements_to_owning_node() -> TestResult {
     let reads: Vec<u64> = client.statistics().answered.iter().zip(before).map(|(now, before)| now - before).collect();
     assert!(reads[0] == 0 && reads[1] >= 7 && reads[2] >= 7, "{reads:?}");
 
-    let seven = key("t", 7);
-    let (site, node) = if client.owners(&seven).await? == [2] { ("node3", 3) } else { ("node2", 2) };
+    let key_7 = key("t", 7);
+    let (site, node) = if client.owners(&key_7).await? == [2] { ("node3", 3) } else { ("node2", 2) };
     let fragment = rows(&mut admin, "SELECT atoll.locate('t', 7)").concat();
     run(&mut admin, &format!("MOVE FRAGMENT {fragment} TO {site}"));
     for _ in 0..2 {
-        assert_eq!(client.read(&seven, "SELECT v FROM t WHERE id = 7", &[]).await?.len(), 1);
+        assert_eq!(client.read(&key_7, "SELECT v FROM t WHERE id = 7", &[]).await?.len(), 1);
         assert_eq!(client.statistics().forwarded, 1);
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    assert_eq!(client.owners(&seven).await?, [node]);
+    assert_eq!(client.owners(&key_7).await?, [node]);
 
     let owner = &forwarders[usize::from(node) - 1];
     owner.close_next_at("lost", true);
     let append = "UPDATE t SET v = v || $1 WHERE id = 7";
-    let unknown = client.write(&seven, append, &[&"lost"]).await;
-    assert!(matches!(unknown, Err(Error::Unknown(_))) && client.statistics().retries == 0, "{unknown:?}");
+    let lost_response_result = client.write(&key_7, append, &[&"lost"]).await;
+    assert!(
+        matches!(lost_response_result, Err(Error::Unknown(_))) && client.statistics().retries == 0,
+        "{lost_response_result:?}"
+    );
     owner.break_now();
-    assert_eq!(client.write(&seven, append, &[&"!"]).await?.count, Some(1), "another node should forward the write");
+    assert_eq!(client.write(&key_7, append, &[&"!"]).await?.count, Some(1), "another node should forward the write");
 
-    let written = client.read(&seven, "DELETE FROM t", &[]).await;
-    assert_eq!(written.as_ref().err().and_then(Error::sqlstate), Some("25006"), "{written:?}");
-    assert!(matches!(client.write(&seven, "BEGIN", &[]).await, Err(Error::Misuse(_))));
+    let write_as_read_result = client.read(&key_7, "DELETE FROM t", &[]).await;
+    assert_eq!(
+        write_as_read_result.as_ref().err().and_then(Error::sqlstate),
+        Some("25006"),
+        "{write_as_read_result:?}"
+    );
+    assert!(matches!(client.write(&key_7, "BEGIN", &[]).await, Err(Error::Misuse(_))));
     assert!(matches!(client.owners(&Key::of("t").with("id", "seven")).await, Err(Error::Misuse(_))));
     Ok(())
 }
@@ -114,14 +121,14 @@ async fn rejects_leaderless_write_after_table_is_recreated() -> TestResult {
     let cluster = Cluster::start(3);
     let mut admin = connect(&cluster);
     run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (replicas = 3, replication = 'leaderless')");
-    let ((mut client, _forwarders), one) = (connect_through_forwarders(&cluster).await?, key("t", 1));
-    client.write(&one, "INSERT INTO t VALUES (1, 0)", &[]).await?;
+    let ((mut client, _forwarders), key_1) = (connect_through_forwarders(&cluster).await?, key("t", 1));
+    client.write(&key_1, "INSERT INTO t VALUES (1, 0)", &[]).await?;
     run(&mut admin, "DROP TABLE t");
     run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0)");
-    let result = client.write(&one, ADD, &[]).await;
+    let result = client.write(&key_1, ADD, &[]).await;
     assert_eq!(result.as_ref().err().and_then(Error::sqlstate), Some("0A000"), "{result:?}");
     tokio::time::sleep(Duration::from_millis(500)).await;
-    assert_eq!(client.write(&one, ADD, &[]).await?.count, Some(1));
+    assert_eq!(client.write(&key_1, ADD, &[]).await?.count, Some(1));
     assert_eq!(rows(&mut admin, "SELECT n FROM t"), ["1"]);
     Ok(())
 }
@@ -132,12 +139,12 @@ async fn increments_apply_once_despite_lost_responses_and_node_crash() -> TestRe
     let table = "CREATE TABLE t (id int PRIMARY KEY, n counter, note text)
                  WITH (fragments = 1, replicas = 3, replication = 'leaderless', conflict = 'crdt', write_quorum = 2)";
     run(&mut connect(&cluster), table);
-    let ((mut client, forwarders), one) = (connect_through_forwarders(&cluster).await?, key("t", 1));
-    let inserted = client.write(&one, "INSERT INTO t VALUES (1, 0, '')", &[]).await?;
+    let ((mut client, forwarders), key_1) = (connect_through_forwarders(&cluster).await?, key("t", 1));
+    let inserted = client.write(&key_1, "INSERT INTO t VALUES (1, 0, '')", &[]).await?;
     assert!(inserted.achieved.is_some_and(|achieved| achieved.natural >= 2), "{inserted:?}");
-    let first = usize::from(client.owners(&one).await?[0]);
+    let first = usize::from(client.owners(&key_1).await?[0]);
     let count = async |client: &mut Client| {
-        Ok::<i64, Error>(client.read(&one, "SELECT n FROM t WHERE id = 1", &[]).await?[0].get(0))
+        Ok::<i64, Error>(client.read(&key_1, "SELECT n FROM t WHERE id = 1", &[]).await?[0].get(0))
     };
     for n in 1..=60 {
         let note = if n % 10 == 5 { "lose" } else { "keep" };
@@ -147,7 +154,7 @@ async fn increments_apply_once_despite_lost_responses_and_node_crash() -> TestRe
         if n == 58 {
             cluster.kill(first);
         }
-        client.write(&one, "UPDATE t SET n = n + 1, note = $1 WHERE id = 1", &[&note]).await?;
+        client.write(&key_1, "UPDATE t SET n = n + 1, note = $1 WHERE id = 1", &[&note]).await?;
         forwarders.iter().for_each(Forwarder::cancel_close_trigger);
         assert!(count(&mut client).await? >= n, "a session should read its own writes on every node");
     }

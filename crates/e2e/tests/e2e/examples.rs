@@ -23,10 +23,10 @@ fn output(command: &mut Command) -> (Option<i32>, String) {
 /// Runs an example's script from an unrelated working directory.
 fn run(example: &str, arguments: &[&str]) -> String {
     let atoll = atoll_command().expect("atoll binary should be built");
-    let elsewhere = tempfile::tempdir().expect("should create a temporary directory");
+    let working_directory = tempfile::tempdir().expect("should create a temporary directory");
     let mut command = Command::new("timeout");
     command.args(["--kill-after=30", TIMEOUT_SECONDS]).arg(repository().join("examples").join(example).join("run"));
-    command.args(arguments).env("ATOLL", atoll.get_program()).current_dir(elsewhere.path());
+    command.args(arguments).env("ATOLL", atoll.get_program()).current_dir(working_directory.path());
     let (status, text) = output(&mut command);
     assert_eq!(status, Some(0), "{text}");
     text
@@ -36,8 +36,8 @@ fn run(example: &str, arguments: &[&str]) -> String {
 fn assert_lines(text: &str, lines: &[&str]) {
     let mut rest = text;
     for line in lines {
-        let Some(at) = rest.find(line) else { panic!("{line:?} is missing or out of order:\n{text}") };
-        rest = &rest[at + line.len()..];
+        let Some(offset) = rest.find(line) else { panic!("{line:?} is missing or out of order:\n{text}") };
+        rest = &rest[offset + line.len()..];
     }
 }
 
@@ -69,20 +69,20 @@ fn news_on_two_postgresql_servers() {
 #[test]
 fn three_nodes_elect_by_bully_and_keep_three_mariadb_servers_in_sync() {
     let text = run("middleware", &[]);
-    let same = "db1, db2 and db3 have the same rows";
+    let in_sync_line = "db1, db2 and db3 have the same rows";
     assert_lines(
         &text,
         &[
             "Node 3 is the coordinator.",
             "Every write goes to all three",
-            same,
+            in_sync_line,
             "Each read uses one server",
             "SQLSTATE:  23514",
-            same,
+            in_sync_line,
             "Node 3 is killed",
             "Node 2 is the coordinator.",
             "INSERT 0 1",
-            same,
+            in_sync_line,
             "Node 3 is back",
             "Node 3 is the coordinator.",
             "| book ",
@@ -91,12 +91,12 @@ fn three_nodes_elect_by_bully_and_keep_three_mariadb_servers_in_sync() {
             "SQLSTATE:  08006",
             "db2 is back",
             "INSERT 0 1",
-            same,
+            in_sync_line,
             "preparing",
             "XA RECOVER",
             "lost connection to site \"db3\" before the commit decision; transaction rolled back",
             "(0 rows)",
-            same,
+            in_sync_line,
             "atoll.transactions_log",
             "rolled back",
         ],
@@ -140,7 +140,7 @@ fn demo_never_prints_site_password() {
     const PASSWORD: &str = "s3cret-of-the-site";
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     // The cases are an unknown site, an unknown engine and an unreachable server.
-    for (site, scheme, status, shown) in [
+    for (site, scheme, status, expected_text) in [
         ("macau", "postgres", 2, "the available sites are beijing, hongkong"),
         ("beijing", "oracle", 2, "postgres://, postgresql://, mysql://, mariadb://"),
         ("beijing", "postgres", 1, "site \"beijing\""),
@@ -148,8 +148,8 @@ fn demo_never_prints_site_password() {
     ] {
         let mut atoll = atoll_command().expect("atoll binary should be built");
         atoll.current_dir(directory.path()).args(["demo", "--scale", "0.001", "--exit", "--site"]);
-        let (found, text) = output(atoll.arg(format!("{site}={scheme}://app:{PASSWORD}@127.0.0.1:1/news")));
-        assert_eq!(found, Some(status), "{text}");
-        assert!(text.contains(shown) && !text.contains(PASSWORD), "{text}");
+        let (actual_status, text) = output(atoll.arg(format!("{site}={scheme}://app:{PASSWORD}@127.0.0.1:1/news")));
+        assert_eq!(actual_status, Some(status), "{text}");
+        assert!(text.contains(expected_text) && !text.contains(PASSWORD), "{text}");
     }
 }

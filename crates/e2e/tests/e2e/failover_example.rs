@@ -53,7 +53,7 @@ impl Example {
     }
 
     /// Finds the command in the script's output that contains `words`, runs it, and returns its output as JSON.
-    fn run(&self, words: &str) -> TestResult<Value> {
+    fn run_printed_command(&self, words: &str) -> TestResult<Value> {
         let line = self.lines.iter().find(|line| line.contains(words)).ok_or(format!("no line contains {words}"))?;
         let output = Command::new("bash").args(["-c", line]).env("no_proxy", "localhost").output()?;
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
@@ -80,10 +80,10 @@ impl Drop for Example {
 fn writes_continue_after_primary_is_killed() -> TestResult {
     let directory = tempfile::tempdir()?;
     let example = Example::start(directory.path())?;
-    let status = example.run("/status")?;
-    let shown = json!([status["current_master"], status["master_is_original"], status["replicas"]]);
-    assert_eq!(shown, json!(["m1", true, ["m2", "m3", "m4"]]), "{status}");
-    let alice = example.run("Alice")?;
+    let status = example.run_printed_command("/status")?;
+    let summary = json!([status["current_master"], status["master_is_original"], status["replicas"]]);
+    assert_eq!(summary, json!(["m1", true, ["m2", "m3", "m4"]]), "{status}");
+    let alice = example.run_printed_command("Alice")?;
     assert_eq!((&alice["rows_affected"], &alice["executed_on"]), (&json!(1), &json!(["m1"])), "{alice}");
 
     let quoted = r#"INSERT INTO users (name, email) VALUES ("Eve", "eve@example.com")"#;
@@ -91,35 +91,38 @@ fn writes_continue_after_primary_is_killed() -> TestResult {
     assert_eq!((code, &error["sqlstate"]), (400, &json!("42703")), "{error}");
     assert_eq!(error["hint"], "Double quotes denote a column name. Use single quotes for a string literal: 'Eve'.");
 
-    example.run("kill -9")?;
-    let bob = example.run("Bob")?;
-    let status = example.run("/status")?;
+    example.run_printed_command("kill -9")?;
+    let bob = example.run_printed_command("Bob")?;
+    let status = example.run_printed_command("/status")?;
     let leader = &status["current_master"];
     assert!(leader.is_string() && leader != "m1" && status["master_is_original"] == false, "{status}");
     assert_eq!(bob["executed_on"], json!([leader]), "{bob}");
     assert!(status["groups"][0]["leader_since"].is_string(), "{status}");
-    let generated = example.run("/timestamp")?;
-    let stamps = [&alice["timestamp"], &bob["timestamp"], &generated["timestamps"][0]].map(Value::as_u64);
-    assert!(stamps[0].is_some() && stamps.is_sorted_by(|a, b| a < b), "{stamps:?}");
+    let generated = example.run_printed_command("/timestamp")?;
+    let timestamps = [&alice["timestamp"], &bob["timestamp"], &generated["timestamps"][0]].map(Value::as_u64);
+    assert!(timestamps[0].is_some() && timestamps.is_sorted_by(|a, b| a < b), "{timestamps:?}");
 
-    let users = example.run("SELECT * FROM users")?;
+    let users = example.run_printed_command("SELECT * FROM users")?;
     assert_eq!(json!([users["data"][0]["name"], users["data"][1]["name"]]), json!(["Alice", "Bob"]), "{users}");
     assert!(users["data"][1]["created_at"].is_string() && users["timestamp"].is_null(), "{users}");
 
-    let quorum = example.run("/select-quorum")?;
-    let chosen = quorum["quorum"].as_array().ok_or(quorum.to_string())?;
-    assert!(quorum["quorum_size"] == 2 && chosen.len() == 2 && !chosen.contains(&json!("m1")), "{quorum}");
+    let quorum = example.run_printed_command("/select-quorum")?;
+    let quorum_members = quorum["quorum"].as_array().ok_or(quorum.to_string())?;
+    assert!(
+        quorum["quorum_size"] == 2 && quorum_members.len() == 2 && !quorum_members.contains(&json!("m1")),
+        "{quorum}"
+    );
     assert_eq!(example.post("/select-quorum", &json!({ "operation": "read" }))?.1["quorum"], json!([leader]));
-    let lost = example.run("/metrics/m1")?;
-    assert_eq!(lost["groups"][0]["role"], "down", "{lost}");
+    let killed_member_metrics = example.run_printed_command("/metrics/m1")?;
+    assert_eq!(killed_member_metrics["groups"][0]["role"], "down", "{killed_member_metrics}");
     let series = String::from_utf8(request(example.http, &["GET /metrics"], &[])?.body)?;
     assert!(series.contains("atoll_member_up{group=\"shop\",member=\"m1\"} 0\n"), "{series}");
 
-    let elected = example.run("/elect-leader")?;
+    let elected = example.run_printed_command("/elect-leader")?;
     assert!(elected["policy"] == "seer" && elected["leader"] != "m1", "{elected}");
     let (code, elected) = example.post("/elect-leader", &json!({ "group": "shop", "policy": "bully" }))?;
     assert_eq!((code, &elected["leader"]), (200, &json!("m4")), "{elected}");
-    assert_eq!(example.run("Bob")?["executed_on"], json!(["m4"]));
+    assert_eq!(example.run_printed_command("Bob")?["executed_on"], json!(["m4"]));
 
     let http = example.http;
     drop(example);
@@ -130,9 +133,9 @@ fn writes_continue_after_primary_is_killed() -> TestResult {
 
 #[test]
 fn fails_immediately_if_port_is_in_use() -> TestResult {
-    let (taken, directory) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, tempfile::tempdir()?);
-    let output = script(taken.local_addr()?.port(), directory.path())?.output()?;
+    let (listener, directory) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, tempfile::tempdir()?);
+    let output = script(listener.local_addr()?.port(), directory.path())?.output()?;
     let text = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(1) && text.contains("set HTTP_PORT to another one"), "{text}");
+    assert!(output.status.code() == Some(1) && text.contains("set HTTP_PORT to another port"), "{text}");
     Ok(())
 }

@@ -3,7 +3,7 @@
 //! The node must report the problem and how to fix it, and the other nodes must keep working.
 
 use atoll_e2e::bank::{Teller, create_in_cluster, wait_and_audit};
-use atoll_e2e::cluster::{Cluster, Settings, certify, clock_offset};
+use atoll_e2e::cluster::{Cluster, Settings, clock_offset, create_certificate};
 use atoll_e2e::disk::SmallDisk;
 use atoll_e2e::proxy::Proxy;
 use atoll_e2e::rng::Rng;
@@ -18,7 +18,7 @@ type TestResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 /// Creates the table `turns`, with one counter row per node ID and a replica on each of `nodes`.
 fn create_counter_table(cluster: &Cluster, nodes: &[usize]) -> TestResult {
-    let sites: Vec<String> = nodes.iter().map(|id| site(cluster, *id)).collect::<TestResult<_>>()?;
+    let sites: Vec<String> = nodes.iter().map(|id| embedded_site_name(cluster, *id)).collect::<TestResult<_>>()?;
     let options = "replication = 'all', on_replica_down = 'catch_up'";
     let mut client = cluster.node(nodes[0]).connect()?;
     client.query(&format!(
@@ -30,7 +30,7 @@ fn create_counter_table(cluster: &Cluster, nodes: &[usize]) -> TestResult {
 }
 
 /// Returns the name of a node's embedded site.
-fn site(cluster: &Cluster, id: usize) -> TestResult<String> {
+fn embedded_site_name(cluster: &Cluster, id: usize) -> TestResult<String> {
     let reply = cluster.connect()?.query(&format!("SELECT name FROM atoll.sites WHERE node = {id}"))?;
     Ok(reply.scalar().ok_or("node has no site")?.to_owned())
 }
@@ -42,9 +42,9 @@ fn with_concurrent_writes<T>(
     nodes: &[usize],
     inject_fault: impl FnOnce(&mut Cluster) -> TestResult<T>,
 ) -> TestResult<T> {
-    let next = |at: usize| nodes[(at + 1) % nodes.len()];
+    let next = |position: usize| nodes[(position + 1) % nodes.len()];
     let clients: Vec<(usize, Client, Client)> = (nodes.iter().enumerate())
-        .map(|(at, id)| Ok((*id, cluster.node(*id).connect()?, cluster.node(next(at)).connect()?)))
+        .map(|(position, id)| Ok((*id, cluster.node(*id).connect()?, cluster.node(next(position)).connect()?)))
         .collect::<TestResult<_>>()?;
     let stop = &AtomicBool::new(false);
     let (fault_result, written) = std::thread::scope(|scope| {
@@ -56,7 +56,7 @@ fn with_concurrent_writes<T>(
         };
         let writers: Vec<_> = clients.into_iter().map(spawn_writer).collect();
         let fault_result = {
-            let _stops = StopOnDrop(stop);
+            let _stop_guard = StopOnDrop(stop);
             let fault_result = inject_fault(cluster);
             std::thread::sleep(Duration::from_millis(500));
             fault_result
@@ -84,7 +84,7 @@ fn increment_and_verify(id: usize, local: &mut Client, remote: &mut Client, stop
     let number = |client: &mut Client| -> TestResult<usize> {
         Ok(client.query(&read)?.scalar().ok_or("the row is missing")?.parse()?)
     };
-    let (first, mut written) = (number(local)?, 0);
+    let (initial, mut written) = (number(local)?, 0);
     while !stop.load(Ordering::Relaxed) {
         match local.query(&format!("UPDATE turns SET n = n + 1 WHERE id = {id}")) {
             Ok(_) => written += 1,
@@ -92,9 +92,9 @@ fn increment_and_verify(id: usize, local: &mut Client, remote: &mut Client, stop
             Err(error) if error.sqlstate() == Some("40001") => continue,
             Err(error) => return Err(error.into()),
         }
-        let found = number(remote)?;
-        if found != first + written {
-            return Err(format!("the next node returned {found} after {} was written", first + written).into());
+        let actual = number(remote)?;
+        if actual != initial + written {
+            return Err(format!("the next node returned {actual} after {} was written", initial + written).into());
         }
     }
     Ok(written)
@@ -139,7 +139,8 @@ fn rejects_node_from_another_cluster() -> TestResult {
 #[test]
 fn node_reports_expired_certificate() -> TestResult {
     let directory = tempfile::tempdir()?;
-    let certify = |id: usize, clock: &Settings| certify(directory.path(), id, Ipv4Addr::LOCALHOST.into(), clock);
+    let certify =
+        |id: usize, clock: &Settings| create_certificate(directory.path(), id, Ipv4Addr::LOCALHOST.into(), clock);
     let mut cluster = Cluster::start_with(3, &|node| certify(node.id, &vec![]).expect("should create a certificate"));
     create_counter_table(&cluster, &[1, 2, 3])?;
     cluster.kill(3);
@@ -158,12 +159,12 @@ fn node_reports_expired_certificate() -> TestResult {
 
 #[test]
 fn node_reports_clock_skew() -> TestResult {
-    let wrong = clock_offset("+1h")?;
-    let mut cluster = Cluster::start_with(3, &|node| if node.id == 3 { wrong.clone() } else { vec![] });
+    let skewed_clock = clock_offset("+1h")?;
+    let mut cluster = Cluster::start_with(3, &|node| if node.id == 3 { skewed_clock.clone() } else { vec![] });
     create_counter_table(&cluster, &[1, 2, 3])?;
     let hours = "SELECT round(extract(epoch FROM now()) / 3600)";
-    let [right, off] = [1, 3].map(|id| cluster.node(id).connect()?.query(hours));
-    println!("hours since 1970 on node 1: {:?}, on node 3: {:?}", right?.scalar(), off?.scalar());
+    let [correct_hours, skewed_hours] = [1, 3].map(|id| cluster.node(id).connect()?.query(hours));
+    println!("hours since 1970 on node 1: {:?}, on node 3: {:?}", correct_hours?.scalar(), skewed_hours?.scalar());
     with_concurrent_writes(&mut cluster, &[1, 2, 3], |cluster| {
         cluster.wait_for_log_line(3, &["WARN", "this node's clock is", "ahead", "NTP"])?;
         Ok(())
@@ -174,8 +175,8 @@ fn node_reports_clock_skew() -> TestResult {
     for round in 0..60 {
         clients[round % 3].query(&format!("UPDATE turns SET n = {round} WHERE id = 9"))?;
         for client in &mut clients {
-            let found = client.query("SELECT n FROM turns WHERE id = 9")?;
-            assert_eq!(found.scalar(), Some(round.to_string().as_str()));
+            let actual = client.query("SELECT n FROM turns WHERE id = 9")?;
+            assert_eq!(actual.scalar(), Some(round.to_string().as_str()));
         }
     }
     // The node also tolerates its clock jumping backwards.
@@ -188,7 +189,7 @@ fn node_reports_clock_skew() -> TestResult {
 /// Runs transfers on any node that accepts the connection, and reconnects when the connection is lost.
 fn run_teller(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Result<(), Error> {
     while !stop.load(Ordering::Relaxed) {
-        teller.work(cluster, stop)?;
+        teller.run_transfers(cluster, stop)?;
         std::thread::sleep(Duration::from_millis(5));
     }
     Ok(())
@@ -197,32 +198,32 @@ fn run_teller(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Resu
 #[test]
 fn corrupted_messages_do_not_affect_data() -> TestResult {
     const CLIENTS: i64 = 4;
-    let way = std::cell::OnceCell::new();
+    let node_proxy = std::cell::OnceCell::new();
     let cluster = Cluster::start_with(3, &|node| {
         if node.id != 2 {
             return vec![];
         }
-        let proxy = way.get_or_init(|| Proxy::to(node.peers_address()).expect("proxy should bind a port"));
+        let proxy = node_proxy.get_or_init(|| Proxy::to(node.peers_address()).expect("proxy should bind a port"));
         vec![("ATOLL_CLUSTER_ADVERTISE", proxy.address().to_string())]
     });
-    let way = way.into_inner().ok_or("node 2 was not configured")?;
+    let node_proxy = node_proxy.into_inner().ok_or("node 2 was not configured")?;
     create_in_cluster(&cluster, CLIENTS)?;
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, 17)).collect();
     let stop = AtomicBool::new(false);
-    let worked: Result<Vec<()>, _> = std::thread::scope(|scope| {
+    let teller_results: Result<Vec<()>, _> = std::thread::scope(|scope| {
         let workers: Vec<_> =
             tellers.iter_mut().map(|teller| scope.spawn(|| run_teller(teller, &cluster, &stop))).collect();
-        way.damage(true);
+        node_proxy.set_corrupting(true);
         std::thread::sleep(Duration::from_secs(8));
-        way.damage(false);
+        node_proxy.set_corrupting(false);
         std::thread::sleep(Duration::from_secs(1));
         stop.store(true, Ordering::Relaxed);
         workers.into_iter().map(|worker| worker.join().expect("client thread should not panic")).collect()
     });
     let acknowledged: Vec<usize> = tellers.iter().map(Teller::acknowledged).collect();
-    println!("{} messages corrupted; transfers acknowledged per client: {acknowledged:?}", way.damaged());
-    worked?;
-    assert!(way.damaged() > 5);
+    println!("{} messages corrupted; transfers acknowledged per client: {acknowledged:?}", node_proxy.flipped_bits());
+    teller_results?;
+    assert!(node_proxy.flipped_bits() > 5);
     cluster.wait_for_log_line(2, &["WARN", "was corrupted in transit"])?;
     wait_and_audit(&cluster, &tellers)?;
     Ok(())
@@ -237,10 +238,10 @@ fn tolerates_garbage_on_peer_port() -> TestResult {
     let noise: Vec<u8> = (0..1 << 16).map(|_| rng.below(256) as u8).collect();
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let garbage = [b"GET / HTTP/1.1\r\nHost: atoll\r\n\r\n".to_vec(), noise.clone(), [&preface[..], &noise].concat()];
-    let to = cluster.node(2).peers_address();
+    let address = cluster.node(2).peers_address();
     with_concurrent_writes(&mut cluster, &[1, 2, 3], |cluster| {
         for garbage in &garbage {
-            let port = send_garbage(to, garbage)?;
+            let port = send_garbage(address, garbage)?;
             cluster.wait_for_log_line(2, &["WARN", &port.to_string()])?;
         }
         Ok(())
@@ -248,8 +249,8 @@ fn tolerates_garbage_on_peer_port() -> TestResult {
 }
 
 /// Sends `garbage` to an address and reads until the connection closes or times out. Returns the local port.
-fn send_garbage(to: SocketAddr, garbage: &[u8]) -> io::Result<u16> {
-    let mut stream = TcpStream::connect(to)?;
+fn send_garbage(address: SocketAddr, garbage: &[u8]) -> io::Result<u16> {
+    let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     let port = stream.local_addr()?.port();
     // The server may close the connection before everything is sent.
@@ -263,31 +264,31 @@ struct RowTracker {
 }
 
 impl RowTracker {
-    fn insert(&mut self, cluster: &Cluster, through: usize) -> Result<(), Error> {
+    fn insert(&mut self, cluster: &Cluster, node_id: usize) -> Result<(), Error> {
         let (first, last) = (self.acknowledged, self.acknowledged + 99);
-        let sql = format!("INSERT INTO t SELECT g, 'through node {through}' FROM generate_series({first}, {last}) g");
-        cluster.node(through).connect()?.query(&sql)?;
+        let sql = format!("INSERT INTO t SELECT g, 'through node {node_id}' FROM generate_series({first}, {last}) g");
+        cluster.node(node_id).connect()?.query(&sql)?;
         self.acknowledged += 100;
         Ok(())
     }
 
-    fn check(&self, cluster: &Cluster, through: usize) -> TestResult {
-        let found = cluster.node(through).connect()?.query("SELECT count(*) FROM t")?;
-        assert_eq!(found.scalar(), Some(self.acknowledged.to_string().as_str()));
+    fn check(&self, cluster: &Cluster, node_id: usize) -> TestResult {
+        let actual = cluster.node(node_id).connect()?.query("SELECT count(*) FROM t")?;
+        assert_eq!(actual.scalar(), Some(self.acknowledged.to_string().as_str()));
         Ok(())
     }
 
     /// Checks that inserts through each of the given nodes fail with a disk-full error and that existing rows remain
     /// readable.
-    fn assert_inserts_rejected(&mut self, cluster: &Cluster, disk: &SmallDisk, through: &[usize]) -> TestResult {
+    fn assert_inserts_rejected(&mut self, cluster: &Cluster, disk: &SmallDisk, node_id: &[usize]) -> TestResult {
         // Free space is only checked periodically.
         std::thread::sleep(Duration::from_secs(1));
-        for &through in through {
-            let error = self.insert(cluster, through).expect_err("insert should fail on a full disk");
-            println!("through node {through}: {error}");
+        for &node_id in node_id {
+            let error = self.insert(cluster, node_id).expect_err("insert should fail on a full disk");
+            println!("through node {node_id}: {error}");
             assert_eq!(error.sqlstate(), Some("53100"), "{error}");
             assert!(error.to_string().contains(&disk.path().display().to_string()), "{error}");
-            self.check(cluster, through)?;
+            self.check(cluster, node_id)?;
         }
         Ok(())
     }
@@ -304,10 +305,10 @@ fn node_reports_full_disk() -> TestResult {
         _ => vec![],
     });
     create_counter_table(&cluster, &[1, 2])?;
-    let remote = site(&cluster, 3)?;
+    let remote = embedded_site_name(&cluster, 3)?;
     cluster.connect()?.query(&format!("CREATE TABLE t (id int PRIMARY KEY, at text) WITH (sites = '{remote}')"))?;
     let mut rows = RowTracker { acknowledged: 0 };
-    (1..=3).try_for_each(|through| rows.insert(&cluster, through))?;
+    (1..=3).try_for_each(|node_id| rows.insert(&cluster, node_id))?;
 
     // Free space is below the reserve for cluster metadata. Row writes fail, but the node still takes part in the
     // cluster.
@@ -315,7 +316,7 @@ fn node_reports_full_disk() -> TestResult {
     with_concurrent_writes(&mut cluster, &[1, 2], |cluster| {
         rows.assert_inserts_rejected(cluster, &disk, &[1, 3])?;
         cluster.node(3).connect()?.query("CREATE TABLE made_meanwhile (id int PRIMARY KEY)")?;
-        Ok(disk.free()?)
+        Ok(disk.remove_filler()?)
     })?;
     cluster.eventually("inserts succeed again", |_| rows.insert(&cluster, 3).map(|()| true))?;
 
@@ -326,7 +327,7 @@ fn node_reports_full_disk() -> TestResult {
         rows.assert_inserts_rejected(cluster, &disk, &[1, 2])?;
         cluster.node(1).connect()?.query("DROP TABLE made_meanwhile")?;
         cluster.wait_for_log_line(3, &["WARN", "is taking a long time; retrying", "of disk space left for"])?;
-        Ok(disk.free()?)
+        Ok(disk.remove_filler()?)
     })?;
     cluster.eventually("inserts succeed again", |_| rows.insert(&cluster, 3).map(|()| true))?;
     cluster.node(3).connect()?.query("CREATE TABLE made_again (id int PRIMARY KEY)")?;
@@ -335,7 +336,7 @@ fn node_reports_full_disk() -> TestResult {
     disk.fill(0)?;
     with_concurrent_writes(&mut cluster, &[1, 2], |cluster| {
         rows.assert_inserts_rejected(cluster, &disk, &[1, 2])?;
-        disk.free()?;
+        disk.remove_filler()?;
         cluster.kill(3);
         Ok(cluster.restart(3)?)
     })?;
@@ -355,25 +356,29 @@ fn node_started_alone_reports_missing_nodes() -> TestResult {
     assert_eq!(cluster.node(2).get("/ready")?.0, 200);
     (1..=3).for_each(|id| cluster.kill(id));
     cluster.launch(2)?;
-    let missing = "this node is waiting for nodes 1 and 3";
-    let began = Instant::now();
-    while !cluster.node(2).connect().is_err_and(|error| error.to_string().contains(missing)) {
-        assert!(began.elapsed() < Duration::from_secs(30), "{}", cluster.node(2).log_output());
+    let expected_message = "this node is waiting for nodes 1 and 3";
+    let started = Instant::now();
+    while !cluster.node(2).connect().is_err_and(|error| error.to_string().contains(expected_message)) {
+        assert!(started.elapsed() < Duration::from_secs(30), "{}", cluster.node(2).log_output());
         std::thread::sleep(Duration::from_millis(50));
     }
-    println!("missing nodes reported after {:?}", began.elapsed());
-    let again = Instant::now();
+    println!("missing nodes reported after {:?}", started.elapsed());
+    let second_attempt = Instant::now();
     let error = cluster.node(2).connect().expect_err("connection should be rejected without a majority");
     assert_eq!(error.sqlstate(), Some("57P03"), "{error}");
-    assert!(again.elapsed() < Duration::from_secs(3), "connection should be rejected promptly: {:?}", again.elapsed());
+    assert!(
+        second_attempt.elapsed() < Duration::from_secs(3),
+        "connection should be rejected promptly: {:?}",
+        second_attempt.elapsed()
+    );
     let (status, body) = cluster.node(2).get("/ready")?;
-    assert!(status == 503 && body.contains(missing) && body.contains("57P03"), "{status} {body}");
+    assert!(status == 503 && body.contains(expected_message) && body.contains("57P03"), "{status} {body}");
     assert_eq!(cluster.node(2).get("/health")?.0, 200);
     // A second node forms a majority.
     cluster.restart(3)?;
-    let began = Instant::now();
+    let started = Instant::now();
     while cluster.node(2).get("/ready")?.0 != 200 {
-        assert!(began.elapsed() < Duration::from_secs(30), "{}", cluster.node(2).log_output());
+        assert!(started.elapsed() < Duration::from_secs(30), "{}", cluster.node(2).log_output());
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(cluster.node(2).connect()?.query("SELECT 1")?.scalar(), Some("1"));

@@ -1,7 +1,7 @@
 //! Loads the schema and sample data of `examples/flights` with the command-line tools, and checks that its queries
 //! return the same results as on PostgreSQL.
 
-use atoll_e2e::compare::{Kind, format_row, same_rows};
+use atoll_e2e::compare::{ColumnKind, format_row, same_rows};
 use atoll_e2e::repository;
 use atoll_e2e::server::{Atoll, PostgreSql, Server, atoll_command};
 use atoll_e2e::wire::{Client, Reply};
@@ -10,12 +10,12 @@ use std::process::Command;
 
 const TABLES: [&str; 5] = ["airlines", "airports", "planes", "weather", "flights"];
 
-fn example(name: &str) -> PathBuf {
+fn example_path(name: &str) -> PathBuf {
     repository().join("examples/flights").join(name)
 }
 
-fn text(name: &str) -> String {
-    let path = example(name);
+fn read_example_file(name: &str) -> String {
+    let path = example_path(name);
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
@@ -40,14 +40,14 @@ fn for_postgres(sql: &str) -> Option<String> {
     Some(sql.split(" WITH (sites").next().unwrap_or(sql).to_string())
 }
 
-fn postgres() -> (PostgreSql, Client) {
+fn start_postgres_with_sample_data() -> (PostgreSql, Client) {
     let server = PostgreSql::start();
     let mut client = server.connect().expect("should connect");
-    for sql in statements(&text("schema.sql")).iter().filter_map(|s| for_postgres(s)) {
+    for sql in statements(&read_example_file("schema.sql")).iter().filter_map(|s| for_postgres(s)) {
         client.query(&sql).unwrap_or_else(|e| panic!("{sql}: {e}"));
     }
     for table in TABLES {
-        let data = output(Command::new("gzip").arg("-dc").arg(example(&format!("sample/{table}.csv.gz"))));
+        let data = output(Command::new("gzip").arg("-dc").arg(example_path(&format!("sample/{table}.csv.gz"))));
         let copy = format!("COPY {table} FROM STDIN WITH (FORMAT csv, HEADER)");
         client.copy_in(&copy, data.as_bytes()).unwrap_or_else(|e| panic!("{copy}: {e}"));
     }
@@ -56,34 +56,36 @@ fn postgres() -> (PostgreSql, Client) {
 
 #[test]
 fn postgres_queries_return_rows() {
-    let (_server, mut client) = postgres();
-    let queries = statements(&text("queries.sql"));
+    let (_server, mut client) = start_postgres_with_sample_data();
+    let queries = statements(&read_example_file("queries.sql"));
     let rows: usize = queries.iter().map(|q| client.query(q).unwrap_or_else(|e| panic!("{q}: {e}")).rows.len()).sum();
     assert!(rows > 50, "{} queries with {rows} rows", queries.len());
 }
 
 #[test]
 fn atoll_equals_postgres() {
-    let (_server, mut original) = postgres();
+    let (_server, mut postgres_client) = start_postgres_with_sample_data();
     let atoll = Atoll::start();
     let command = || atoll_command().expect("atoll binary should be built");
-    output(command().args(["sql", "-f"]).arg(example("schema.sql")).arg(atoll.url()));
+    output(command().args(["sql", "-f"]).arg(example_path("schema.sql")).arg(atoll.url()));
     for table in TABLES {
-        let file = example(&format!("sample/{table}.csv.gz"));
+        let file = example_path(&format!("sample/{table}.csv.gz"));
         output(command().args(["load", "--url", &atoll.url(), table]).arg(file));
     }
-    let mut tested = atoll.connect().expect("should connect");
+    let mut atoll_client = atoll.connect().expect("should connect");
     let mut mismatches = Vec::new();
     let counts = TABLES.iter().map(|t| format!("SELECT count(*), '{t}' FROM {t}"));
-    for sql in counts.chain(statements(&text("queries.sql"))) {
-        let expected = original.query(&sql).unwrap_or_else(|e| panic!("PostgreSQL: {sql}: {e}"));
-        match tested.query(&sql) {
-            Ok(found) => {
-                let kinds: Vec<Kind> = (expected.columns.iter().flatten())
-                    .map(|c| if Kind::of(c.type_oid) == Kind::Text { Kind::Text } else { Kind::Real })
+    for sql in counts.chain(statements(&read_example_file("queries.sql"))) {
+        let expected = postgres_client.query(&sql).unwrap_or_else(|e| panic!("PostgreSQL: {sql}: {e}"));
+        match atoll_client.query(&sql) {
+            Ok(actual) => {
+                let kinds: Vec<ColumnKind> = (expected.columns.iter().flatten())
+                    .map(|c| {
+                        if ColumnKind::of(c.type_oid) == ColumnKind::Text { ColumnKind::Text } else { ColumnKind::Real }
+                    })
                     .collect();
-                let written = |reply: &Reply| reply.rows.iter().map(format_row).collect::<Vec<_>>();
-                let (a, b) = (written(&expected), written(&found));
+                let format_rows = |reply: &Reply| reply.rows.iter().map(format_row).collect::<Vec<_>>();
+                let (a, b) = (format_rows(&expected), format_rows(&actual));
                 if !same_rows(&kinds, &a, &b, sql.contains("ORDER BY")) {
                     mismatches.push(format!("{sql}\nPostgreSQL:\n  {}\nAtoll:\n  {}", a.join("\n  "), b.join("\n  ")));
                 }

@@ -6,12 +6,12 @@ use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 
 #[test]
-fn on_postgresql() {
+fn implicit_block_lasts_until_end_of_message_on_postgresql() {
     check_implicit_block_lasts_until_end_of_message(&PostgreSql::start());
 }
 
 #[test]
-fn on_atoll() {
+fn implicit_block_lasts_until_end_of_message_on_atoll() {
     check_implicit_block_lasts_until_end_of_message(&Atoll::start());
 }
 
@@ -35,9 +35,9 @@ fn check_implicit_block_lasts_until_end_of_message(server: &dyn Server) {
     run(&mut client, "SELECT 1; SET LOCAL my.own = 'last'");
     run(&mut client, "SET LOCAL my.own = 'alone'");
     run(&mut client, &record_setting(3, "my.own"));
-    let strict = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ";
-    run(&mut client, &format!("{strict}; {}", record_setting(4, "transaction_isolation")));
-    run(&mut client, &format!("{strict}; BEGIN; {}; COMMIT", record_setting(5, "transaction_isolation")));
+    let set_repeatable_read = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ";
+    run(&mut client, &format!("{set_repeatable_read}; {}", record_setting(4, "transaction_isolation")));
+    run(&mut client, &format!("{set_repeatable_read}; BEGIN; {}; COMMIT", record_setting(5, "transaction_isolation")));
     run(&mut client, &record_setting(6, "transaction_isolation"));
     assert_eq!(
         rows(&mut client, "SELECT what FROM seen ORDER BY id"),

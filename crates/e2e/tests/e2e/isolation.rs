@@ -3,7 +3,7 @@
 //! Each test also runs on PostgreSQL, to confirm that it requires no more than the level guarantees. The anomalies are
 //! those in Adya, *Weak Consistency* (1999), and are named as in PostgreSQL's manual.
 
-use atoll_e2e::bank::{ACCOUNTS, TOTAL, Teller, is_transient, setup};
+use atoll_e2e::bank::{ACCOUNTS, TOTAL_BALANCE, Teller, is_transient, setup};
 use atoll_e2e::budget;
 use atoll_e2e::rng::Rng;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
@@ -56,7 +56,7 @@ fn every_snapshot_has_the_same_total(fixture: &Fixture) {
     for sql in statements.iter().filter(|s| !s.starts_with("CREATE SITE")) {
         run(&mut client, sql);
     }
-    let time = budget("ATOLL_ISOLATION_SECONDS", 8);
+    let duration = budget("ATOLL_ISOLATION_SECONDS", 8);
     let stop = AtomicBool::new(false);
     let mut tellers: Vec<Teller> = (0..4).map(|n| Teller::new(n, 42)).collect();
     let reads = AtomicI64::new(0);
@@ -65,7 +65,7 @@ fn every_snapshot_has_the_same_total(fixture: &Fixture) {
             .iter_mut()
             .map(|t| {
                 let stop = &stop;
-                scope.spawn(move || t.work(fixture.server, stop))
+                scope.spawn(move || t.run_transfers(fixture.server, stop))
             })
             .collect();
         let readers: Vec<_> = (0..3)
@@ -75,16 +75,19 @@ fn every_snapshot_has_the_same_total(fixture: &Fixture) {
                     let mut client = fixture.connect();
                     while !stop.load(Ordering::Relaxed) {
                         match kind {
-                            0 => assert_eq!(query_number(&mut client, "SELECT sum(balance) FROM accounts"), TOTAL),
-                            1 => one_snapshot_by_key(&mut client),
-                            _ => one_snapshot_by_several_statements(&mut client),
+                            0 => assert_eq!(
+                                query_number(&mut client, "SELECT sum(balance) FROM accounts"),
+                                TOTAL_BALANCE
+                            ),
+                            1 => check_total_by_key_lookups(&mut client),
+                            _ => check_total_across_statements(&mut client),
                         }
                         reads.fetch_add(1, Ordering::Relaxed);
                     }
                 })
             })
             .collect();
-        std::thread::sleep(time);
+        std::thread::sleep(duration);
         stop.store(true, Ordering::Relaxed);
         for reader in readers {
             reader.join().expect("every snapshot should have the same total");
@@ -93,14 +96,14 @@ fn every_snapshot_has_the_same_total(fixture: &Fixture) {
             writer.join().expect("writer thread should not panic").expect("writers should get only transient errors");
         }
     });
-    let done: usize = tellers.iter().map(Teller::acknowledged).sum();
+    let committed: usize = tellers.iter().map(Teller::acknowledged).sum();
     let reads = reads.load(Ordering::Relaxed);
-    println!("{done} transfers, {reads} snapshots");
-    assert!(done > 50 && reads > 20, "too little load: {done} transfers, {reads} snapshots");
+    println!("{committed} transfers, {reads} snapshots");
+    assert!(committed > 50 && reads > 20, "too little load: {committed} transfers, {reads} snapshots");
 }
 
 /// Reads each account by key in one transaction and checks the total.
-fn one_snapshot_by_key(client: &mut Client) {
+fn check_total_by_key_lookups(client: &mut Client) {
     run(client, "BEGIN ISOLATION LEVEL REPEATABLE READ");
     let mut sum = 0;
     for id in 0..ACCOUNTS {
@@ -108,41 +111,41 @@ fn one_snapshot_by_key(client: &mut Client) {
         let reply = reply.expect("query should succeed");
         sum += reply.scalar().and_then(|t| t.parse::<i64>().ok()).expect("result should be one balance");
     }
-    assert_eq!(sum, TOTAL, "accounts read one by one in one transaction");
+    assert_eq!(sum, TOTAL_BALANCE, "accounts read one by one in one transaction");
     run(client, "COMMIT");
 }
 
-fn one_snapshot_by_several_statements(client: &mut Client) {
+fn check_total_across_statements(client: &mut Client) {
     run(client, "BEGIN ISOLATION LEVEL REPEATABLE READ");
     let low = query_number(client, "SELECT sum(balance) FROM accounts WHERE id < 20");
     let rows = query_number(client, "SELECT count(*) FROM journal");
     let high = query_number(client, "SELECT sum(balance) FROM accounts WHERE id >= 20");
-    assert_eq!(low + high, TOTAL, "two halves read in one transaction");
+    assert_eq!(low + high, TOTAL_BALANCE, "two halves read in one transaction");
     assert_eq!(query_number(client, "SELECT count(*) FROM journal"), rows, "a count repeated in one transaction");
     run(client, "COMMIT");
 }
 
 fn increments_are_not_lost(fixture: &Fixture) {
     let mut client = fixture.create_counters("incremented", 4, 0);
-    let done = AtomicI64::new(0);
+    let committed = AtomicI64::new(0);
     std::thread::scope(|scope| {
         for thread in 0..4u64 {
-            let done = &done;
+            let committed = &committed;
             scope.spawn(move || {
                 let (mut client, mut rng) = (fixture.connect(), Rng::new(thread));
                 for _ in 0..60 {
                     let id = rng.between(1, 4);
                     if attempt(&mut client, &format!("UPDATE incremented SET v = v + 1 WHERE id = {id}")) {
-                        done.fetch_add(1, Ordering::Relaxed);
+                        committed.fetch_add(1, Ordering::Relaxed);
                     }
                 }
             });
         }
     });
-    let done = done.load(Ordering::Relaxed);
-    assert_eq!(query_number(&mut client, "SELECT sum(v) FROM incremented"), done);
+    let committed = committed.load(Ordering::Relaxed);
+    assert_eq!(query_number(&mut client, "SELECT sum(v) FROM incremented"), committed);
     // In READ COMMITTED, an UPDATE waits for the concurrent transaction to commit and then uses the updated row.
-    assert_eq!(done, 240, "some updates failed instead of waiting");
+    assert_eq!(committed, 240, "some updates failed instead of waiting");
 }
 
 fn repeatable_read_prevents_lost_update(fixture: &Fixture) {
@@ -157,8 +160,8 @@ fn repeatable_read_prevents_lost_update(fixture: &Fixture) {
         run(&mut a, "UPDATE lost SET v = 11 WHERE id = 1");
         run(&mut a, "COMMIT");
         // Either the UPDATE or the COMMIT may fail.
-        let done = attempt(&mut b, "UPDATE lost SET v = 12 WHERE id = 1") && attempt(&mut b, "COMMIT");
-        assert!(!done, "{level}: the second writer overwrote a concurrent update");
+        let committed = attempt(&mut b, "UPDATE lost SET v = 12 WHERE id = 1") && attempt(&mut b, "COMMIT");
+        assert!(!committed, "{level}: the second writer overwrote a concurrent update");
         assert_eq!(query_number(&mut a, "SELECT v FROM lost WHERE id = 1"), 11, "{level}");
     }
 }
@@ -238,21 +241,21 @@ fn predicates_are_protected_when_serializable(fixture: &Fixture) {
 /// Runs concurrent withdrawals from pairs of accounts whose combined balance must not become negative.
 fn no_pair_is_overdrawn_when_serializable(fixture: &Fixture) {
     let mut client = fixture.create_counters("pairs", 10, 100);
-    let (done, aborted) = (AtomicI64::new(0), AtomicI64::new(0));
-    let time = budget("ATOLL_ISOLATION_SECONDS", 8) / 2;
+    let (committed, aborted) = (AtomicI64::new(0), AtomicI64::new(0));
+    let duration = budget("ATOLL_ISOLATION_SECONDS", 8) / 2;
     std::thread::scope(|scope| {
         for thread in 0..4u64 {
-            let (done, aborted) = (&done, &aborted);
+            let (committed, aborted) = (&committed, &aborted);
             scope.spawn(move || {
                 let (mut client, mut rng) = (fixture.connect(), Rng::new(thread));
-                let began = Instant::now();
-                while began.elapsed() < time {
+                let started = Instant::now();
+                while started.elapsed() < duration {
                     let pair = rng.between(0, 4) * 2 + 1;
-                    let (both, from) = (format!("{pair}, {}", pair + 1), pair + rng.between(0, 1));
+                    let (pair_ids, from) = (format!("{pair}, {}", pair + 1), pair + rng.between(0, 1));
                     let amount = rng.between(1, 60);
                     let step = |client: &mut Client| -> Result<bool, Error> {
                         client.query("BEGIN ISOLATION LEVEL SERIALIZABLE")?;
-                        let reply = client.query(&format!("SELECT sum(v) FROM pairs WHERE id IN ({both})"))?;
+                        let reply = client.query(&format!("SELECT sum(v) FROM pairs WHERE id IN ({pair_ids})"))?;
                         let sum: i64 = reply.scalar().and_then(|t| t.parse().ok()).expect("result should be a sum");
                         assert!(sum >= 0, "pair {pair} is overdrawn");
                         // Deposit when funds are low, so that withdrawals can continue.
@@ -262,7 +265,7 @@ fn no_pair_is_overdrawn_when_serializable(fixture: &Fixture) {
                         Ok(true)
                     };
                     match step(&mut client) {
-                        Ok(_) => done.fetch_add(1, Ordering::Relaxed),
+                        Ok(_) => committed.fetch_add(1, Ordering::Relaxed),
                         Err(Error::Sql { sqlstate, .. }) if is_transient(&sqlstate) => {
                             run(&mut client, "ROLLBACK");
                             aborted.fetch_add(1, Ordering::Relaxed)
@@ -273,13 +276,13 @@ fn no_pair_is_overdrawn_when_serializable(fixture: &Fixture) {
             });
         }
     });
-    let (done, aborted) = (done.load(Ordering::Relaxed), aborted.load(Ordering::Relaxed));
-    println!("{done} withdrawals, {aborted} aborted");
+    let (committed, aborted) = (committed.load(Ordering::Relaxed), aborted.load(Ordering::Relaxed));
+    println!("{committed} withdrawals, {aborted} aborted");
     let reply = client
         .query("SELECT (id - 1) / 2, sum(v) FROM pairs GROUP BY 1 HAVING sum(v) < 0")
         .expect("query should succeed");
     assert!(reply.rows.is_empty(), "overdrawn: {:?}", reply.rows);
-    assert!(done > 20, "too few transactions committed");
+    assert!(committed > 20, "too few transactions committed");
 }
 
 fn deadlock_aborts_one_transaction(fixture: &Fixture) {
@@ -289,16 +292,16 @@ fn deadlock_aborts_one_transaction(fixture: &Fixture) {
     run(&mut b, "BEGIN");
     run(&mut a, "UPDATE crossed SET v = 1 WHERE id = 1");
     run(&mut b, "UPDATE crossed SET v = 2 WHERE id = 2");
-    let finished = std::thread::scope(|scope| {
+    let outcomes = std::thread::scope(|scope| {
         let other =
             scope.spawn(|| attempt(&mut a, "UPDATE crossed SET v = 1 WHERE id = 2") && attempt(&mut a, "COMMIT"));
         std::thread::sleep(Duration::from_millis(200));
-        let own = attempt(&mut b, "UPDATE crossed SET v = 2 WHERE id = 1") && attempt(&mut b, "COMMIT");
-        [own, other.join().expect("thread should not panic")]
+        let b_committed = attempt(&mut b, "UPDATE crossed SET v = 2 WHERE id = 1") && attempt(&mut b, "COMMIT");
+        [b_committed, other.join().expect("thread should not panic")]
     });
     assert!(
-        finished == [true, false] || finished == [false, true],
-        "exactly one transaction should commit: {finished:?}"
+        outcomes == [true, false] || outcomes == [false, true],
+        "exactly one transaction should commit: {outcomes:?}"
     );
 }
 
@@ -308,29 +311,29 @@ fn locks_wait_and_time_out(fixture: &Fixture) {
     run(&mut a, "BEGIN");
     run(&mut a, "UPDATE locked SET v = v + 1 WHERE id = 1");
     run(&mut b, "SET lock_timeout = '300ms'");
-    let began = Instant::now();
+    let started = Instant::now();
     let error = b.query("UPDATE locked SET v = v + 1 WHERE id = 1").expect_err("row should be locked");
     assert_eq!(error.sqlstate(), Some("55P03"), "{error}");
-    assert!(began.elapsed() >= Duration::from_millis(250), "the statement did not wait for the lock");
+    assert!(started.elapsed() >= Duration::from_millis(250), "the statement did not wait for the lock");
     // Other rows are not locked, and readers never wait.
     run(&mut b, "UPDATE locked SET v = v + 1 WHERE id = 2");
     assert_eq!(query_number(&mut b, "SELECT v FROM locked WHERE id = 1"), 0);
     run(&mut b, "SET lock_timeout = '30s'");
     std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| run(&mut b, "UPDATE locked SET v = v * 10 WHERE id = 1"));
+        let waiter = scope.spawn(|| run(&mut b, "UPDATE locked SET v = v * 10 WHERE id = 1"));
         std::thread::sleep(Duration::from_millis(200));
         run(&mut a, "COMMIT");
-        waiting.join().expect("UPDATE should proceed once the lock is released");
+        waiter.join().expect("UPDATE should proceed once the lock is released");
     });
     assert_eq!(query_number(&mut a, "SELECT v FROM locked WHERE id = 1"), 10, "UPDATE should use the committed value");
     // When two transactions insert the same key, the second waits for the first to finish.
     run(&mut a, "BEGIN");
     run(&mut a, "INSERT INTO locked VALUES (3, 1)");
     std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| b.query("INSERT INTO locked VALUES (3, 2)"));
+        let waiter = scope.spawn(|| b.query("INSERT INTO locked VALUES (3, 2)"));
         std::thread::sleep(Duration::from_millis(200));
         run(&mut a, "COMMIT");
-        let error = waiting.join().expect("thread should not panic").expect_err("duplicate key should be rejected");
+        let error = waiter.join().expect("thread should not panic").expect_err("duplicate key should be rejected");
         assert_eq!(error.sqlstate(), Some("23505"), "{error}");
     });
     // SELECT FOR UPDATE also locks the row.
@@ -368,10 +371,10 @@ fn concurrent_inserts_respect_unique_constraint(fixture: &Fixture) {
     assert_eq!(query_number(&mut client, "SELECT count(DISTINCT name) FROM names"), inserted.load(Ordering::Relaxed));
 }
 
-const SPREAD: &str = "PARTITION BY HASH (id) WITH (fragments = 6, sites = 's1, s2, s3')";
+const DISTRIBUTION_CLAUSE: &str = "PARTITION BY HASH (id) WITH (fragments = 6, sites = 's1, s2, s3')";
 
 fn run_with_three_sites(server: &Atoll, test: impl Fn(&Fixture)) {
-    let fixture = Fixture { server, spread: SPREAD };
+    let fixture = Fixture { server, spread: DISTRIBUTION_CLAUSE };
     for n in 1..=3 {
         run(&mut fixture.connect(), &format!("CREATE SITE s{n} ENGINE embedded"));
     }

@@ -14,7 +14,7 @@ use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use std::time::Duration;
 
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
-const STATE: &str = "SELECT waiting, rejected, last_error FROM atoll.consumers";
+const CONSUMER_STATE_SQL: &str = "SELECT waiting, rejected, last_error FROM atoll.consumers";
 
 type Kafka = MockCluster<'static, DefaultProducerContext>;
 type Producer = ThreadedProducer<DefaultProducerContext>;
@@ -29,7 +29,7 @@ fn start(partitions: i32) -> (Kafka, Atoll, Client) {
     (kafka, atoll, client)
 }
 
-fn consume_numbers(client: &mut Client) {
+fn create_topic_and_consumer(client: &mut Client) {
     run(client, "CREATE TOPIC events (n int NOT NULL, note text) TABLESPACE bus");
     run(client, "CREATE TABLE done (n int CONSTRAINT positive CHECK (n > 0))");
     run(client, "CREATE CONSUMER c ON events AS INSERT INTO done SELECT n FROM events");
@@ -79,13 +79,13 @@ fn events_of_every_type_round_trip() {
         "SELECT * FROM done ORDER BY id",
         &sent.iter().map(String::as_str).collect::<Vec<_>>(),
     );
-    await_query_result(&mut client, STATE, &["0,0,-"]);
+    await_query_result(&mut client, CONSUMER_STATE_SQL, &["0,0,-"]);
 }
 
 #[test]
 fn publishes_only_committed_events_and_rejects_mixed_transactions() {
     let (_kafka, _atoll, mut client) = start(1);
-    consume_numbers(&mut client);
+    create_topic_and_consumer(&mut client);
     run(&mut client, "SET atoll.cache_ttl = '1 min'");
     assert!(rows(&mut client, "SELECT n FROM events").is_empty());
     run(&mut client, "BEGIN; INSERT INTO events VALUES (1); ROLLBACK");
@@ -122,7 +122,7 @@ fn publishes_only_committed_events_and_rejects_mixed_transactions() {
 #[test]
 fn reads_external_records_with_any_compression() {
     let (kafka, _atoll, mut client) = start(2);
-    consume_numbers(&mut client);
+    create_topic_and_consumer(&mut client);
     for (n, codec) in (1..).zip(["gzip", "snappy", "lz4", "zstd"]) {
         send(&producer(&kafka, ("compression.type", codec)), [number_event(n) + &" ".repeat(1000)]);
     }
@@ -145,7 +145,7 @@ fn invalid_records_are_dead_lettered_and_retried() {
         b"{\"n\": 4}",
     ];
     send(&producer(&kafka, ("acks", "all")), values);
-    consume_numbers(&mut client);
+    create_topic_and_consumer(&mut client);
     await_query_result(&mut client, "SELECT n FROM done ORDER BY n", &["1", "4"]);
     let rejected = rows(&mut client, "SELECT record_offset, left(sqlstate, 2) FROM atoll.rejected_c ORDER BY 1");
     assert_eq!(rejected, ["1,22", "2,22", "3,22", "4,23", "5,22", "6,22", "7,23"]);
@@ -153,7 +153,7 @@ fn invalid_records_are_dead_lettered_and_retried() {
     run(&mut client, "ALTER TABLE events ADD more int; ALTER TABLE done DROP CONSTRAINT positive");
     run(&mut client, "ALTER CONSUMER c RETRY");
     await_query_result(&mut client, "SELECT n FROM done ORDER BY n", &["-3", "1", "2", "4"]);
-    await_query_result(&mut client, STATE, &["0,5,-"]);
+    await_query_result(&mut client, CONSUMER_STATE_SQL, &["0,5,-"]);
     run(&mut client, "ALTER CONSUMER c RESTART");
     await_query_result(&mut client, "SELECT count(*) FROM done", &["8"]);
     // After a seek past the end, the error suggests the end offset, so that no record is processed again.
@@ -168,7 +168,7 @@ fn invalid_records_are_dead_lettered_and_retried() {
 #[test]
 fn offset_gap_stops_consumer_until_seek() {
     let (kafka, mut atoll, mut client) = start(1);
-    consume_numbers(&mut client);
+    create_topic_and_consumer(&mut client);
     run(&mut client, "INSERT INTO events VALUES (1)");
     await_query_result(&mut client, "SELECT n FROM done", &["1"]);
     atoll.kill();
@@ -177,24 +177,25 @@ fn offset_gap_stops_consumer_until_seek() {
     let mut client = connect(&atoll);
     await_query_result(&mut client, "SELECT last_error LIKE '%has lost records%' FROM atoll.consumers", &["t"]);
     assert_eq!(rows(&mut client, "SELECT n FROM done"), ["1"]);
-    let advice = rows(&mut client, "SELECT split_part(last_error, 'without them: ', 2) FROM atoll.consumers");
-    run(&mut client, &advice[0]);
+    let suggested_statement =
+        rows(&mut client, "SELECT split_part(last_error, 'to skip them, run: ', 2) FROM atoll.consumers");
+    run(&mut client, &suggested_statement[0]);
     await_query_result(&mut client, "SELECT count(*), max(n) FROM done", &["9,20"]);
-    await_query_result(&mut client, STATE, &["0,0,-"]);
+    await_query_result(&mut client, CONSUMER_STATE_SQL, &["0,0,-"]);
 }
 
 #[test]
 fn recreated_topic_stops_consumer_and_hint_seeks_to_start() {
-    let (_old, _atoll, mut client) = start(1);
-    consume_numbers(&mut client);
+    let (_old_cluster, _atoll, mut client) = start(1);
+    create_topic_and_consumer(&mut client);
     run(&mut client, "INSERT INTO events VALUES (1), (2), (3)");
     await_query_result(&mut client, "SELECT count(*) FROM done", &["3"]);
     // The mock cannot delete a topic, so a second cluster provides the recreated topic.
-    let new: Kafka = MockCluster::new(1).expect("mock cluster should start");
-    new.create_topic("events", 1, 1).expect("should create the topic");
-    let producer = producer(&new, ("acks", "all"));
+    let new_cluster: Kafka = MockCluster::new(1).expect("mock cluster should start");
+    new_cluster.create_topic("events", 1, 1).expect("should create the topic");
+    let producer = producer(&new_cluster, ("acks", "all"));
     send(&producer, [number_event(4)]);
-    run(&mut client, &format!("ALTER SITE bus OPTIONS (SET url 'kafka://{}')", new.bootstrap_servers()));
+    run(&mut client, &format!("ALTER SITE bus OPTIONS (SET url 'kafka://{}')", new_cluster.bootstrap_servers()));
     await_query_result(&mut client, "SELECT last_error LIKE '%recreated%' FROM atoll.consumers", &["t"]);
     // The consumer stays stopped even after the new topic grows past its offset.
     send(&producer, (5..=8).map(number_event));
@@ -203,13 +204,13 @@ fn recreated_topic_stops_consumer_and_hint_seeks_to_start() {
     assert_eq!(hint, ["ALTER CONSUMER c SEEK PARTITION 0 TO 0"]);
     run(&mut client, &hint[0]);
     await_query_result(&mut client, "SELECT count(*), sum(n) FROM done", &["8,36"]);
-    await_query_result(&mut client, STATE, &["0,0,-"]);
+    await_query_result(&mut client, CONSUMER_STATE_SQL, &["0,0,-"]);
 }
 
 #[test]
 fn record_rejected_by_broker_is_a_definite_error() {
     let (kafka, _atoll, mut client) = start(1);
-    consume_numbers(&mut client);
+    create_topic_and_consumer(&mut client);
     for code in [RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_RECORD, RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP]
     {
         kafka.request_errors(RDKafkaApiKey::Produce, &[code]);
@@ -242,7 +243,7 @@ fn dead_letters_keep_their_keys() {
 #[test]
 fn reports_unavailable_broker_and_missing_topic() {
     let (kafka, mut atoll, mut client) = start(1);
-    consume_numbers(&mut client);
+    create_topic_and_consumer(&mut client);
     kafka.broker_down(1).expect("broker should exist");
     atoll.restart().expect("server should start without its broker");
     let mut client = connect(&atoll);
@@ -260,13 +261,13 @@ fn reports_unavailable_broker_and_missing_topic() {
     kafka.topic_error("events", RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR).expect("topic should exist");
     run(&mut client, "INSERT INTO events VALUES (3)");
     await_query_result(&mut client, "SELECT n FROM done", &["3"]);
-    await_query_result(&mut client, STATE, &["0,0,-"]);
+    await_query_result(&mut client, CONSUMER_STATE_SQL, &["0,0,-"]);
 }
 
 #[test]
 fn publishing_resumes_as_soon_as_broker_returns() {
     let (kafka, _atoll, mut client) = start(4);
-    consume_numbers(&mut client);
+    create_topic_and_consumer(&mut client);
     for n in 1..=4 {
         run(&mut client, &format!("INSERT INTO events VALUES ({n})"));
         await_query_result(&mut client, "SELECT count(*) FROM done", &[&n.to_string()]);
@@ -308,11 +309,11 @@ fn records_are_processed_exactly_once_across_crashes() {
         }
         client = connect(&atoll);
     }
-    let all = crashes * EVENTS_PER_ROUND;
-    await_query_result(&mut client, offsets, &[&all.to_string()]);
+    let total = crashes * EVENTS_PER_ROUND;
+    await_query_result(&mut client, offsets, &[&total.to_string()]);
     await_query_result(
         &mut client,
         "SELECT count(*), count(DISTINCT n), max(n) + 1 FROM done",
-        &[&format!("{all},{all},{all}")],
+        &[&format!("{total},{total},{total}")],
     );
 }

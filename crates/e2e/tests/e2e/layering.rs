@@ -155,7 +155,7 @@ impl DependencyGraph {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let members: BTreeSet<String> = list(&metadata["workspace_members"]).iter().map(text).collect();
-        let mut tree = DependencyGraph {
+        let mut graph = DependencyGraph {
             workspace_crates: BTreeMap::new(),
             names: BTreeMap::new(),
             versions: BTreeMap::new(),
@@ -164,37 +164,37 @@ impl DependencyGraph {
         for package in list(&metadata["packages"]) {
             let (id, name) = (text(&package["id"]), text(&package["name"]));
             if members.contains(&id) {
-                tree.workspace_crates.insert(name.clone(), id.clone());
+                graph.workspace_crates.insert(name.clone(), id.clone());
             }
-            tree.versions.entry(name.clone()).or_default().insert(text(&package["version"]));
-            tree.names.insert(id, name);
+            graph.versions.entry(name.clone()).or_default().insert(text(&package["version"]));
+            graph.names.insert(id, name);
         }
         for node in list(&metadata["resolve"]["nodes"]) {
-            let built = |dep: &&Value| list(&dep["dep_kinds"]).iter().any(|kind| kind["kind"] != "dev");
-            let uses = list(&node["deps"]).iter().filter(built).map(|dep| text(&dep["pkg"])).collect();
-            tree.dependencies.insert(text(&node["id"]), uses);
+            let is_not_dev = |dep: &&Value| list(&dep["dep_kinds"]).iter().any(|kind| kind["kind"] != "dev");
+            let dependency_ids = list(&node["deps"]).iter().filter(is_not_dev).map(|dep| text(&dep["pkg"])).collect();
+            graph.dependencies.insert(text(&node["id"]), dependency_ids);
         }
-        Ok(tree)
+        Ok(graph)
     }
 
     /// Returns the direct dependencies of a workspace crate.
     fn direct(&self, name: &str) -> BTreeSet<&str> {
-        let uses = self.workspace_crates.get(name).and_then(|id| self.dependencies.get(id));
-        uses.into_iter().flatten().filter_map(|id| self.names.get(id)).map(String::as_str).collect()
+        let dependency_ids = self.workspace_crates.get(name).and_then(|id| self.dependencies.get(id));
+        dependency_ids.into_iter().flatten().filter_map(|id| self.names.get(id)).map(String::as_str).collect()
     }
 
     /// Returns the transitive dependencies of a workspace crate.
     fn transitive(&self, name: &str) -> BTreeSet<&str> {
-        let mut seen: BTreeSet<&str> = BTreeSet::new();
-        let mut next: Vec<&str> = self.workspace_crates.get(name).map(String::as_str).into_iter().collect();
-        while let Some(id) = next.pop() {
-            for used in self.dependencies.get(id).into_iter().flatten() {
-                if seen.insert(used) {
-                    next.push(used);
+        let mut visited: BTreeSet<&str> = BTreeSet::new();
+        let mut pending: Vec<&str> = self.workspace_crates.get(name).map(String::as_str).into_iter().collect();
+        while let Some(id) = pending.pop() {
+            for dependency in self.dependencies.get(id).into_iter().flatten() {
+                if visited.insert(dependency) {
+                    pending.push(dependency);
                 }
             }
         }
-        seen.into_iter().filter_map(|id| self.names.get(id)).map(String::as_str).collect()
+        visited.into_iter().filter_map(|id| self.names.get(id)).map(String::as_str).collect()
     }
 }
 
@@ -205,25 +205,27 @@ fn report(violations: &[String]) -> TestResult {
 
 #[test]
 fn crates_depend_only_on_lower_layers() -> TestResult {
-    let tree = DependencyGraph::read()?;
+    let graph = DependencyGraph::read()?;
     let mut violations = vec![];
-    for name in tree.workspace_crates.keys().filter(|name| ALLOWED.iter().all(|(known, _)| known != *name)) {
+    for name in graph.workspace_crates.keys().filter(|name| ALLOWED.iter().all(|(listed_name, _)| listed_name != *name))
+    {
         violations.push(format!("{name} has no entry in ALLOWED"));
     }
     for (name, allowed) in ALLOWED {
-        if !tree.workspace_crates.contains_key(*name) {
+        if !graph.workspace_crates.contains_key(*name) {
             violations.push(format!("ALLOWED lists {name}, which is not a workspace crate"));
             continue;
         }
-        let direct = tree.direct(name);
+        let direct = graph.direct(name);
         let internal: BTreeSet<&str> =
-            direct.iter().copied().filter(|used| tree.workspace_crates.contains_key(*used)).collect();
+            direct.iter().copied().filter(|dependency| graph.workspace_crates.contains_key(*dependency)).collect();
         let allowed: BTreeSet<&str> = allowed.iter().copied().collect();
-        violations.extend(internal.difference(&allowed).map(|used| format!("{name} must not depend on {used}")));
+        violations
+            .extend(internal.difference(&allowed).map(|dependency| format!("{name} must not depend on {dependency}")));
         violations.extend(
             allowed
                 .difference(&internal)
-                .map(|used| format!("{name} no longer depends on {used}: remove it from ALLOWED")),
+                .map(|dependency| format!("{name} no longer depends on {dependency}: remove it from ALLOWED")),
         );
     }
     report(&violations)
@@ -231,14 +233,14 @@ fn crates_depend_only_on_lower_layers() -> TestResult {
 
 #[test]
 fn heavy_dependencies_are_confined() -> TestResult {
-    let tree = DependencyGraph::read()?;
+    let graph = DependencyGraph::read()?;
     let mut violations = vec![];
     for (heavy, allowed) in CONFINED {
-        if !tree.versions.contains_key(*heavy) {
+        if !graph.versions.contains_key(*heavy) {
             violations.push(format!("CONFINED lists {heavy}, which is unused"));
         }
-        for name in tree.workspace_crates.keys().filter(|name| !TOP_LAYER.contains(&name.as_str())) {
-            match (allowed.contains(&name.as_str()), tree.transitive(name).contains(heavy)) {
+        for name in graph.workspace_crates.keys().filter(|name| !TOP_LAYER.contains(&name.as_str())) {
+            match (allowed.contains(&name.as_str()), graph.transitive(name).contains(heavy)) {
                 (false, true) => violations.push(format!("{name} must not depend on {heavy}, even transitively")),
                 (true, false) => {
                     violations.push(format!("{name} no longer depends on {heavy}: remove it from CONFINED"))
@@ -252,10 +254,10 @@ fn heavy_dependencies_are_confined() -> TestResult {
 
 #[test]
 fn shared_dependencies_have_one_version() -> TestResult {
-    let tree = DependencyGraph::read()?;
+    let graph = DependencyGraph::read()?;
     let mut violations = vec![];
     for family in ONE_VERSION {
-        let members: Vec<_> = tree
+        let members: Vec<_> = graph
             .versions
             .iter()
             .filter(|(name, _)| *name == family || name.strip_prefix(family).is_some_and(|rest| rest.starts_with('-')))
@@ -269,7 +271,7 @@ fn shared_dependencies_have_one_version() -> TestResult {
     }
     // The crates in each of these families are released together and share types.
     for family in ["arrow", "datafusion"] {
-        let versions: BTreeSet<_> = tree
+        let versions: BTreeSet<_> = graph
             .versions
             .iter()
             .filter(|(name, _)| *name == family || name.strip_prefix(family).is_some_and(|rest| rest.starts_with('-')))
@@ -286,12 +288,12 @@ fn shared_dependencies_have_one_version() -> TestResult {
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns the code of a source file, or of all files in a directory, without comments and unit tests.
-fn code(path: &Path) -> std::io::Result<String> {
+fn read_code(path: &Path) -> std::io::Result<String> {
     if path.file_stem().is_some_and(|name| name == "tests") {
         return Ok(String::new());
     }
     if path.is_dir() {
-        return fs::read_dir(path)?.map(|entry| code(&entry?.path())).collect();
+        return fs::read_dir(path)?.map(|entry| read_code(&entry?.path())).collect();
     }
     let text = if path.extension().is_some_and(|extension| extension == "rs") {
         fs::read_to_string(path)?
@@ -305,7 +307,7 @@ fn code(path: &Path) -> std::io::Result<String> {
 /// Reads the imports between the top-level modules in the directory `source`.
 fn imports(source: &Path) -> Result<Imports, Box<dyn std::error::Error>> {
     let word = Regex::new(r"\w+")?;
-    let library = code(&source.join("lib.rs"))?;
+    let library = read_code(&source.join("lib.rs"))?;
     // `crate::Name` refers to the module from which `lib.rs` re-exports the name.
     let mut module_of = BTreeMap::new();
     for export in Regex::new(r"use (\w+)::([^;]+);")?.captures_iter(&library) {
@@ -316,7 +318,7 @@ fn imports(source: &Path) -> Result<Imports, Box<dyn std::error::Error>> {
     for entry in fs::read_dir(source)? {
         let entry = entry?.path();
         let module = entry.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        for import in path.captures_iter(&code(&entry)?) {
+        for import in path.captures_iter(&read_code(&entry)?) {
             for segment in first_segment.captures_iter(&import[1]) {
                 let target = module_of.get(&segment[1]).map_or(&segment[1], String::as_str);
                 if target != module {

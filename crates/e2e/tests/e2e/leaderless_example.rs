@@ -31,42 +31,54 @@ fn start(script: &str, directory: &Path) -> TestResult<(RunningScript, String)> 
     command.env("ATOLL", atoll_command()?.get_program()).env("HTTP_PORT", free_port()?.to_string());
     let mut running =
         RunningScript(command.env("TMPDIR", directory).stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?);
-    let mut printed = String::new();
+    let mut script_output = String::new();
     for line in BufReader::new(running.0.stdout.take().ok_or("stdout is not piped")?).lines() {
-        printed += &(line? + "\n");
-        if printed.ends_with("until Ctrl-C.\n") {
-            return Ok((running, printed));
+        script_output += &(line? + "\n");
+        if script_output.ends_with("until Ctrl-C.\n") {
+            return Ok((running, script_output));
         }
     }
-    Err(format!("{script} exited early:\n{printed}").into())
+    Err(format!("{script} exited early:\n{script_output}").into())
 }
 
 #[test]
 fn both_sides_of_partition_accept_writes() -> TestResult {
     let directory = tempfile::tempdir()?;
-    let (running, printed) = start("run", directory.path())?;
-    let bare = printed.replace(' ', "");
-    let (cut, healed) = bare.split_once("Thepartitionishealed").ok_or(printed.clone())?;
-    assert!(cut.contains("ann|tea|3") && cut.contains("ann|tea|5") && healed.contains("ann|tea|7"), "{printed}");
-    assert!(healed.contains("1|buyblacktea|[{") && healed.contains("buygreentea"), "{printed}");
-    assert!(healed.contains("p1|a|fromnode3|red") && healed.contains(r#"{"value":"fromnode1"}"#), "{printed}");
+    let (running, script_output) = start("run", directory.path())?;
+    let without_spaces = script_output.replace(' ', "");
+    let (during_partition, after_heal) =
+        without_spaces.split_once("Thepartitionishealed").ok_or(script_output.clone())?;
+    assert!(
+        during_partition.contains("ann|tea|3")
+            && during_partition.contains("ann|tea|5")
+            && after_heal.contains("ann|tea|7"),
+        "{script_output}"
+    );
+    assert!(after_heal.contains("1|buyblacktea|[{") && after_heal.contains("buygreentea"), "{script_output}");
+    assert!(
+        after_heal.contains("p1|a|fromnode3|red") && after_heal.contains(r#"{"value":"fromnode1"}"#),
+        "{script_output}"
+    );
 
     let mut responses = vec![];
-    for line in printed.lines().filter(|line| line.starts_with("  curl")) {
+    for line in script_output.lines().filter(|line| line.starts_with("  curl")) {
         let output = Command::new("bash").args(["-c", line]).env("no_proxy", "localhost").output()?;
         let response: Value = serde_json::from_slice(&output.stdout).map_err(|error| format!("{line}: {error}"))?;
         assert!(response["success"] != false, "{line}: {response}");
         responses.push(response);
     }
-    let [posted, listed, _, range, _, index, _, _, salted, split, merged, _] = &responses[..] else {
-        return Err(printed.into());
+    let [post_response, list_response, _, range, _, index, _, _, salted, split, merged, _] = &responses[..] else {
+        return Err(script_output.into());
     };
-    assert!(posted["achieved"]["natural"].as_u64() >= Some(1), "{posted}");
+    assert!(post_response["achieved"]["natural"].as_u64() >= Some(1), "{post_response}");
     assert_eq!(
-        json!([listed["data"][0]["value"], range["data"][0]["value"], index["keys"]]),
+        json!([list_response["data"][0]["value"], range["data"][0]["value"], index["keys"]]),
         json!(["v1", "v2", ["p1"]])
     );
-    assert_eq!([salted, split, merged].map(|done| done["fragments"].as_array().map(Vec::len)), [6, 7, 6].map(Some));
+    assert_eq!(
+        [salted, split, merged].map(|response| response["fragments"].as_array().map(Vec::len)),
+        [6, 7, 6].map(Some)
+    );
 
     drop(running);
     assert_eq!(fs::read_dir(directory.path())?.count(), 0, "all files should be removed");
@@ -75,7 +87,7 @@ fn both_sides_of_partition_accept_writes() -> TestResult {
 
 #[test]
 fn each_example_script_prints_expected_output() -> TestResult {
-    for (script, shown) in [
+    for (script, expected_output) in [
         ("hash", r#""value":"v7""#),
         ("range", r#""value":"rice"}],"next":null"#),
         ("index", r#""keys":["p1","p3"]"#),
@@ -85,8 +97,8 @@ fn each_example_script_prints_expected_output() -> TestResult {
         ("star", "from node 2\n k3"),
     ] {
         let directory = tempfile::tempdir()?;
-        let (_running, printed) = start(script, directory.path())?;
-        assert!(printed.contains(shown), "{script}:\n{printed}");
+        let (_running, script_output) = start(script, directory.path())?;
+        assert!(script_output.contains(expected_output), "{script}:\n{script_output}");
     }
     Ok(())
 }

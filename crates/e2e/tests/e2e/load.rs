@@ -10,7 +10,7 @@ use std::process::{Child, Command, Output, Stdio};
 const HEADER: &str = "id,name,v";
 const ROWS: [&str; 3] = ["1,Zoë,1.5", "2,\"Smith, Jo\",", "3,€,-2"];
 
-fn load(server: &Atoll) -> Command {
+fn load_command(server: &Atoll) -> Command {
     let mut command = atoll_command().expect("atoll binary should be built");
     command.args(["load", "--url", &server.url()]);
     command
@@ -37,7 +37,7 @@ fn file_variants() -> Vec<FileVariant> {
     let delimited = |delimiter: &str| clean.replace("Smith, Jo", "Smith@ Jo").replace(',', delimiter).replace('@', ",");
     let trailing = |text: &str, delimiter: &str| text.replace('\n', &format!("{delimiter}\n"));
     let objects = "{\"id\": 1, \"name\": \"Zoë\", \"v\": 1.5},{\"id\": 2, \"name\": \"Smith, Jo\"},{\"id\": 3, \"name\": \"€\", \"v\": -2}";
-    let bare = delimited("|").replacen(&HEADER.replace(',', "|"), "", 1).trim_start().to_owned();
+    let headerless = delimited("|").replacen(&HEADER.replace(',', "|"), "", 1).trim_start().to_owned();
     vec![
         ("clean", clean.clone().into(), "csv", &[]),
         ("old Mac", clean.replace('\n', "\r").into(), "csv", &[]),
@@ -51,7 +51,7 @@ fn file_variants() -> Vec<FileVariant> {
         ("tabs", delimited("\t").into(), "csv", &[]),
         ("sep= line", format!("sep=;\r\n{}", delimited(";")).into(), "csv", &[]),
         ("trailing delimiters", trailing(&clean, ",").into(), "csv", &[]),
-        ("dbgen", trailing(&bare, "|").into(), "tbl", &["--no-header", "-d", "|"]),
+        ("dbgen", trailing(&headerless, "|").into(), "tbl", &["--no-header", "-d", "|"]),
         ("blank lines", clean.replace('\n', "\n\n  \n").into(), "csv", &[]),
         ("empty rows of a spreadsheet", format!("{clean},,\n,,\n").into(), "csv", &[]),
         ("blanks between delimiters", format!("{clean} , ,\t\n").into(), "csv", &[]),
@@ -75,7 +75,7 @@ fn every_file_variant_loads_same_rows() {
         let file = directory.path().join(format!("people.{extension}"));
         std::fs::write(&file, bytes).expect("should write the file");
         query_scalar(&server, "TRUNCATE people");
-        let output = load(&server).arg("people").arg(&file).args(flags).output().expect("command should run");
+        let output = load_command(&server).arg("people").arg(&file).args(flags).output().expect("command should run");
         assert!(output.status.success(), "{variant}: {}", text(&output));
         let rows = query_scalar(
             &server,
@@ -102,7 +102,7 @@ fn unreadable_file_error_names_the_cause() {
     ] {
         let file = directory.path().join(name);
         std::fs::write(&file, bytes).expect("should write the file");
-        let output = load(&server).arg("people").arg(&file).args(flags).output().expect("command should run");
+        let output = load_command(&server).arg("people").arg(&file).args(flags).output().expect("command should run");
         assert_eq!(output.status.code(), Some(1), "{name}: {}", text(&output));
         assert!(text(&output).contains(cause), "{name}: {}", text(&output));
     }
@@ -110,24 +110,28 @@ fn unreadable_file_error_names_the_cause() {
     assert_eq!(query_scalar(&server, "SELECT string_agg(id::text, ' ') FROM people"), "1");
 }
 
-/// The expected rows of `people` after a successful load.
-const PEOPLE: &str = "1/Zoë/1234.5 2/€/-";
+/// The expected rows of `query_people` after a successful load.
+const EXPECTED_PEOPLE: &str = "1/Zoë/1234.5 2/€/-";
 
-fn people(server: &Atoll) -> String {
+fn query_people(server: &Atoll) -> String {
     query_scalar(
         server,
         "SELECT string_agg(concat_ws('/', id, name, coalesce(v::text, '-')), ' ' ORDER BY id) FROM people",
     )
 }
 
-/// Empties `people` and loads `content` into it. Returns whether the load succeeded, and its output.
+/// Empties `query_people` and loads `content` into it. Returns whether the load succeeded, and its output.
 fn reload(server: &Atoll, format: &str, content: &[u8], flags: &str) -> (bool, String) {
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let file = directory.path().join(format!("people.{format}"));
     std::fs::write(&file, content).expect("should write the file");
     query_scalar(server, "DELETE FROM people");
-    let output =
-        load(server).arg("people").arg(&file).args(flags.split_whitespace()).output().expect("command should run");
+    let output = load_command(server)
+        .arg("people")
+        .arg(&file)
+        .args(flags.split_whitespace())
+        .output()
+        .expect("command should run");
     (output.status.success(), text(&output))
 }
 
@@ -158,7 +162,7 @@ fn error_suggests_flag_that_loads_the_file() {
         assert!(!succeeded && output.contains(flags), "{flags}: {output}");
         let (succeeded, output) = reload(&server, format, content, &flags.replace('\'', ""));
         assert!(succeeded, "{flags}: {output}");
-        assert_eq!(people(&server), PEOPLE, "{flags}");
+        assert_eq!(query_people(&server), EXPECTED_PEOPLE, "{flags}");
     }
 }
 
@@ -173,12 +177,12 @@ fn unambiguous_values_need_no_flag() {
     ] {
         let (succeeded, output) = reload(&server, format, content.as_bytes(), "");
         assert!(succeeded, "{content}: {output}");
-        assert_eq!(people(&server), PEOPLE, "{content}");
+        assert_eq!(query_people(&server), EXPECTED_PEOPLE, "{content}");
     }
     // Spaces in text may be significant, so they are preserved.
     let (succeeded, output) = reload(&server, "csv", b"id, name, v\n1, a, 2.5\n", "");
     assert!(succeeded && output.contains("--trim"), "{output}");
-    assert_eq!(people(&server), "1/ a/2.5");
+    assert_eq!(query_people(&server), "1/ a/2.5");
 }
 
 #[test]
@@ -189,9 +193,9 @@ fn reject_file_contains_unconverted_rows() {
     let file = directory.path().join("people.csv");
     std::fs::write(&file, "id;name;v\n1;a;-1\n2;b;2,5\n3;c;-3,5\n4;d;1.234\n5,5;e;5\n").expect("should write the file");
     let flags = ["--decimal", ",", "--max-errors", "4", "people"];
-    let output = load(&server).args(flags).arg(&file).output().expect("command should run");
+    let output = load_command(&server).args(flags).arg(&file).output().expect("command should run");
     assert!(output.status.success(), "{}", text(&output));
-    assert_eq!(people(&server), "2/b/2.5");
+    assert_eq!(query_people(&server), "2/b/2.5");
     let rejects = std::fs::read_to_string(directory.path().join("people.csv.rej")).expect("reject file should exist");
     for (start, row) in
         [("2,23514,", "1;a;-1"), ("4,23514,", "3;c;-3,5"), ("5,22P02,", "4;d;1.234"), ("6,22P02,", "5,5;e;5")]
@@ -209,7 +213,8 @@ fn rejects_rows_with_unrepresentable_numbers() {
     let file = directory.path().join("m.csv");
     std::fs::write(&file, "id,v,d\n1,1,NaN\n2,NaN,1\n3,3,3\n4,-Infinity,1\n5,5,Infinity\n")
         .expect("should write the file");
-    let output = load(&server).args(["--max-errors", "2", "m"]).arg(&file).output().expect("command should run");
+    let output =
+        load_command(&server).args(["--max-errors", "2", "m"]).arg(&file).output().expect("command should run");
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(query_scalar(&server, "SELECT string_agg(id::text, ' ' ORDER BY id) FROM m"), "1 3 5");
     let rejects = std::fs::read_to_string(directory.path().join("m.csv.rej")).expect("reject file should exist");
@@ -219,14 +224,14 @@ fn rejects_rows_with_unrepresentable_numbers() {
 
 /// Starts a load that reads from stdin and commits every ten rows.
 fn start_streaming_load(server: &Atoll) -> Child {
-    let mut command = load(server);
+    let mut command = load_command(server);
     command.args(["--batch-rows", "10", "--no-header", "--columns", "id,name", "people", "-"]);
     command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("command should start")
 }
 
 /// Sends SIGINT to a load that is waiting for input, and returns the load's remaining output. If `interrupt_count` is
 /// 2, sends a second SIGINT. Otherwise closes the input after the first.
-fn interrupt_load(server: &Atoll, times: usize) -> String {
+fn interrupt_load(server: &Atoll, interrupt_count: usize) -> String {
     query_scalar(server, "TRUNCATE people");
     let mut child = start_streaming_load(server);
     let mut input = child.stdin.take().expect("stdin should be piped");
@@ -243,7 +248,7 @@ fn interrupt_load(server: &Atoll, times: usize) -> String {
         line.clear();
         assert!(stderr.read_line(&mut line).expect("text") > 0, "load should report that it is stopping");
     }
-    if times == 2 {
+    if interrupt_count == 2 {
         interrupt();
     } else {
         drop(input);
@@ -258,8 +263,8 @@ fn interrupt_load(server: &Atoll, times: usize) -> String {
 fn interrupted_load_reports_loaded_rows() {
     let server = Atoll::start();
     query_scalar(&server, "CREATE TABLE people (id int PRIMARY KEY, name text)");
-    for times in [1, 2] {
-        let stderr = interrupt_load(&server, times);
+    for interrupt_count in [1, 2] {
+        let stderr = interrupt_load(&server, interrupt_count);
         let number = |before: &str| {
             let after = stderr.split_once(before).unwrap_or_else(|| panic!("\"{before}\" is missing from {stderr}")).1;
             after
@@ -277,7 +282,7 @@ fn interrupted_load_reports_loaded_rows() {
             .expect("should be a number");
         assert_eq!(query_scalar(&server, &format!("SELECT count(*) FROM people WHERE id >= {next}")), "0", "{stderr}");
         assert!(missing == 0 || stderr.contains("may or may not be"), "{missing} missing: {stderr}");
-        assert!(times == 2 || missing == 0, "{stderr}");
+        assert!(interrupt_count == 2 || missing == 0, "{stderr}");
     }
 }
 
@@ -295,7 +300,7 @@ fn loads_directory_with_files_named_after_tables() {
     write("Zones.1.csv", "id\n7\n");
     write("zones.2.json", "{\"id\": 8}\n");
     write("zones.2.json.rej", "nonsense");
-    let run = || load(&server).arg("--dir").arg(directory.path()).output().expect("command should run");
+    let run = || load_command(&server).arg("--dir").arg(directory.path()).output().expect("command should run");
     write("notes.csv", "id\n1\n");
     let output = run();
     assert!(!output.status.success() && text(&output).contains("table notes does not exist"), "{}", text(&output));
@@ -323,7 +328,7 @@ fn warns_about_ambiguous_dates_unless_order_is_given() {
         let file = directory.path().join(format!("births.{extension}"));
         std::fs::write(&file, content).expect("should write the file");
         query_scalar(&server, "TRUNCATE births");
-        let output = load(&server).arg("births").arg(&file).args(flags).output().expect("command should run");
+        let output = load_command(&server).arg("births").arg(&file).args(flags).output().expect("command should run");
         assert!(output.status.success(), "{content:?} {flags:?}: {}", text(&output));
         assert_eq!(text(&output).contains("--date-order"), warns, "{content:?} {flags:?}: {}", text(&output));
         assert_eq!(query_scalar(&server, "SELECT born FROM births WHERE id = 1"), born, "{content:?} {flags:?}");

@@ -8,9 +8,9 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 #[test]
 fn atoll_config_shows_derived_and_explicit_sizes() -> TestResult {
     let flags = ["config", "--limits-total-memory", "24GiB", "--cache-columns", "100MiB"];
-    let shown = String::from_utf8(atoll_command()?.args(flags).output()?.stdout)?;
+    let output = String::from_utf8(atoll_command()?.args(flags).output()?.stdout)?;
     for line in ["memory = \"6 GiB\"", "columns = \"100 MiB\"", "blocks = \"1536 MiB\""] {
-        assert!(shown.lines().any(|shown| shown == line), "{line} is missing from {shown}");
+        assert!(output.lines().any(|output| output == line), "{line} is missing from {output}");
     }
     let detected = atoll_command()?.env_remove("ATOLL_LIMITS_TOTAL_MEMORY").arg("config").output()?;
     assert!(String::from_utf8(detected.stdout)?.contains("total_memory = "));

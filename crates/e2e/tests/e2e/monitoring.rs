@@ -27,15 +27,15 @@ impl Drop for Prometheus {
 
 /// Returns the value from each line of `text` that starts with the key `name`.
 fn expressions(text: &str, name: &str) -> Vec<String> {
-    let found = text.lines().filter_map(|line| line.trim().strip_prefix(name));
-    found.map(|rest| rest.trim().trim_end_matches(',').trim_matches('"').replace("\\\"", "\"")).collect()
+    let matches = text.lines().filter_map(|line| line.trim().strip_prefix(name));
+    matches.map(|rest| rest.trim().trim_end_matches(',').trim_matches('"').replace("\\\"", "\"")).collect()
 }
 
 /// Strips the comparison and label filters from an alert condition, so that it returns data on a healthy server.
 fn strip_alert_threshold(condition: &str) -> String {
-    let measured = condition.rsplit_once(['>', '=']).map_or(condition, |(measured, _)| measured);
+    let expression = condition.rsplit_once(['>', '=']).map_or(condition, |(expression, _)| expression);
     let (mut out, mut depth) = (String::new(), 0);
-    for c in measured.trim_end_matches(['=', ' ']).chars() {
+    for c in expression.trim_end_matches(['=', ' ']).chars() {
         depth += usize::from(c == '{');
         if depth == 0 {
             out.push(c);
@@ -118,7 +118,7 @@ fn check_panels_and_alerts(atoll: &dyn Server, targets: &[SocketAddr]) -> TestRe
     // A standalone server has no node metrics.
     pending.retain(|expression| targets.len() > 1 || !expression.contains("atoll_node_"));
     assert!(pending.len() > 20, "{pending:?}");
-    let began = Instant::now();
+    let started = Instant::now();
     for round in 1.. {
         generate_load(atoll, targets[0], round)?;
         pending.retain(|expression| !returns_data(address, expression));
@@ -126,7 +126,7 @@ fn check_panels_and_alerts(atoll: &dyn Server, targets: &[SocketAddr]) -> TestRe
             break;
         }
         let log = || fs::read_to_string(temp_path("log")).unwrap_or_default();
-        assert!(began.elapsed() < TIMEOUT, "expressions without data: {pending:#?}\n{}", log());
+        assert!(started.elapsed() < TIMEOUT, "expressions without data: {pending:#?}\n{}", log());
         std::thread::sleep(Duration::from_millis(500));
     }
     let rules = String::from_utf8(request(address, &["GET /api/v1/rules"], &[])?.body)?;
@@ -145,13 +145,13 @@ fn returns_data(prometheus: SocketAddr, expression: &str) -> bool {
 
 /// Scrapes a server until its metrics satisfy `condition`.
 fn await_metrics(http: SocketAddr, condition: impl Fn(&str) -> bool) -> TestResult {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let text = String::from_utf8(request(http, &["GET /metrics"], &[])?.body)?;
         if condition(&text) {
             return Ok(());
         }
-        assert!(began.elapsed() < TIMEOUT, "{text}");
+        assert!(started.elapsed() < TIMEOUT, "{text}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -202,6 +202,6 @@ fn disk_full_gauge_follows_free_space() -> TestResult {
     let http = cluster.node(1).http_address();
     disk.fill(64)?;
     await_metrics(http, |text| has_line(text, "atoll_storage_refuses_writes 1"))?;
-    disk.free()?;
+    disk.remove_filler()?;
     await_metrics(http, |text| has_line(text, "atoll_storage_refuses_writes 0"))
 }

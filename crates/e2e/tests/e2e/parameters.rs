@@ -74,9 +74,9 @@ fn run_with_each_protocol(
     sql: &str,
     (ty, oid, text, binary): &EdgeCase,
 ) -> [Result<Reply, Error>; 3] {
-    let executed = client.query(&format!("DEALLOCATE ALL; PREPARE p({ty}) AS {sql}"));
+    let prepare_result = client.query(&format!("DEALLOCATE ALL; PREPARE p({ty}) AS {sql}"));
     [
-        executed.and_then(|_| client.query(&format!("EXECUTE p('{text}')"))),
+        prepare_result.and_then(|_| client.query(&format!("EXECUTE p('{text}')"))),
         client.execute_typed(sql, &[*oid], false, &[Some(text.as_bytes())]),
         client.execute_typed(sql, &[*oid], true, &[Some(binary.as_slice())]),
     ]
@@ -103,17 +103,17 @@ fn no_parameter_value_breaks_connection() {
     let mut client = connect(&atoll);
     run(&mut client, "SET synchronous_commit = off");
     let mut statements = vec!["SELECT 1 = $1".to_owned()];
-    for (at, (ty, value)) in COLUMNS.iter().enumerate() {
-        run(&mut client, &format!("CREATE TABLE t{at} (id int PRIMARY KEY, c {ty})"));
-        run(&mut client, &format!("INSERT INTO t{at} VALUES (1, '{value}')"));
-        statements.push(format!("SELECT id FROM t{at} WHERE c <= $1"));
-        statements.push(format!("UPDATE t{at} SET c = $1 WHERE id > 0"));
+    for (table_index, (ty, value)) in COLUMNS.iter().enumerate() {
+        run(&mut client, &format!("CREATE TABLE t{table_index} (id int PRIMARY KEY, c {ty})"));
+        run(&mut client, &format!("INSERT INTO t{table_index} VALUES (1, '{value}')"));
+        statements.push(format!("SELECT id FROM t{table_index} WHERE c <= $1"));
+        statements.push(format!("UPDATE t{table_index} SET c = $1 WHERE id > 0"));
     }
-    for edge in edge_cases() {
+    for edge_case in edge_cases() {
         for sql in &statements {
-            for reply in run_with_each_protocol(&mut client, sql, &edge) {
+            for reply in run_with_each_protocol(&mut client, sql, &edge_case) {
                 if let Err(Error::Io(e)) = reply {
-                    panic!("{sql} with {} '{}': {e}\n{}", edge.0, edge.2, atoll.log_tail());
+                    panic!("{sql} with {} '{}': {e}\n{}", edge_case.0, edge_case.2, atoll.log_tail());
                 }
             }
         }

@@ -39,12 +39,13 @@ fn wait_for_log(atoll: &Atoll, text: &str) -> String {
     }
 }
 
-const SECRETS: &str = "CREATE TABLE secrets (id int PRIMARY KEY, v text); INSERT INTO secrets VALUES (1, 'genuine')";
+const CREATE_SECRETS_SQL: &str =
+    "CREATE TABLE secrets (id int PRIMARY KEY, v text); INSERT INTO secrets VALUES (1, 'genuine')";
 
 #[test]
 fn only_administrators_shadow_built_in_routes() {
     let (atoll, mut admin, mut ann) = start();
-    run(&mut admin, SECRETS);
+    run(&mut admin, CREATE_SECRETS_SQL);
     for route in ["POST '/data/secrets'", "GET '/data/secrets/1'", "POST '/cluster/actions/rebalance'"] {
         for create in ["CREATE", "CREATE OR REPLACE"] {
             assert_eq!(
@@ -74,10 +75,10 @@ fn only_administrators_shadow_built_in_routes() {
 #[test]
 fn shadowing_endpoint_is_disabled_while_owner_is_not_administrator() {
     let (mut atoll, mut admin, mut ann) = start();
-    run(&mut admin, SECRETS);
+    run(&mut admin, CREATE_SECRETS_SQL);
     run(&mut admin, "CREATE ROLE atoll_admin; CREATE ROLE bob; GRANT atoll_admin TO ann");
     run(&mut ann, "CREATE ENDPOINT GET '/data/secrets/1' AS SELECT 'shadowed' AS v");
-    let disabled = "SELECT count(disabled_reason) FROM atoll.endpoints";
+    let disabled_count_sql = "SELECT count(disabled_reason) FROM atoll.endpoints";
     let warning = "endpoint GET /data/secrets/1 is disabled";
     for (disable, enable) in [
         ("REVOKE atoll_admin FROM ann", "GRANT atoll_admin TO ann"),
@@ -86,11 +87,11 @@ fn shadowing_endpoint_is_disabled_while_owner_is_not_administrator() {
     ] {
         run(&mut admin, disable);
         assert!(admin.notices().iter().any(|notice| notice.contains(warning)), "{disable}");
-        assert_eq!(rows(&mut admin, disabled), ["1"], "{disable}");
+        assert_eq!(rows(&mut admin, disabled_count_sql), ["1"], "{disable}");
         assert!(get(&atoll, "/data/secrets/1").contains("genuine"), "{disable}");
         assert!(!get(&atoll, "/openapi.json").contains("/data/secrets/1"), "{disable}");
         run(&mut admin, enable);
-        assert_eq!(rows(&mut admin, disabled), ["0"], "{enable}");
+        assert_eq!(rows(&mut admin, disabled_count_sql), ["0"], "{enable}");
         assert!(get(&atoll, "/data/secrets/1").contains("shadowed"), "{enable}");
     }
 
@@ -160,8 +161,8 @@ fn bounds_derived_from_rows_require_select_privilege() {
         "SELECT definition FROM atoll.materialized_views",
     ];
     for sql in queries {
-        let shown = rows(&mut ann, sql).concat();
-        assert!(!shown.is_empty() && !shown.contains("secret"), "{sql}: {shown}");
+        let output = rows(&mut ann, sql).concat();
+        assert!(!output.is_empty() && !output.contains("secret"), "{sql}: {output}");
     }
     assert_eq!(
         rows(&mut ann, "SELECT bounds FROM atoll.fragments WHERE name IN ('declared_low', 't_all') ORDER BY name"),
@@ -181,8 +182,8 @@ async fn driver_writes_without_seeing_bounds() -> Result<(), Box<dyn std::error:
     let config: Config = format!("postgres://ann@{}/atoll", atoll.address()).parse()?;
     let mut driver = atoll_client::Client::connect([config], NoTls, Options::default()).await?;
     for k in ["a", "secret99", "z"] {
-        let written = driver.write(&Key::of("t").with("k", k), "INSERT INTO t VALUES ($1, 0)", &[&k]).await?;
-        assert_eq!(written.count, Some(1));
+        let result = driver.write(&Key::of("t").with("k", k), "INSERT INTO t VALUES ($1, 0)", &[&k]).await?;
+        assert_eq!(result.count, Some(1));
     }
     assert!(
         driver.owners(&Key::of("t").with("missing", 1)).await.is_err(),

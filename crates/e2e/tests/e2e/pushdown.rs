@@ -123,7 +123,7 @@ const COLUMNS: [&str; 7] = ["uid", "name", "region", "grade", "score", "email", 
 
 /// Runs the cases over two sites. `uses_column_names` is true if the sites use Atoll's column names. `received` returns
 /// the statements on Atoll's tables that each server has received since the previous call.
-fn check(sites: [String; 2], named: bool, mut received: impl FnMut() -> [Vec<String>; 2]) {
+fn check_pushdown(sites: [String; 2], uses_column_names: bool, mut received: impl FnMut() -> [Vec<String>; 2]) {
     let atoll = Atoll::start();
     let mut client = atoll.connect().unwrap_or_else(|e| panic!("could not connect: {e}"));
     for (name, site) in ["bj", "hk"].iter().zip(sites) {
@@ -150,57 +150,62 @@ fn check(sites: [String; 2], named: bool, mut received: impl FnMut() -> [Vec<Str
         received();
         let result = rows(&mut client, case.sql);
         assert_eq!(result, case.expected_rows, "{}", case.kind);
-        for (at, (got, expected)) in received().iter().zip(case.sites).enumerate() {
-            let shown = format!("{}: site {at} received {got:#?}", case.kind);
+        for (site_index, (statements, expected)) in received().iter().zip(case.sites).enumerate() {
+            let context = format!("{}: site {site_index} received {statements:#?}", case.kind);
             let Some(words) = expected else {
-                assert!(got.is_empty(), "{shown}");
+                assert!(statements.is_empty(), "{context}");
                 continue;
             };
-            assert_eq!(got.len(), 1, "{shown}");
-            let mut rest = got[0].as_str();
-            for word in words.iter().filter(|word| named || !COLUMNS.contains(word)) {
-                let found = rest.find(word).unwrap_or_else(|| panic!("{shown}; {word:?} is missing or out of order"));
-                rest = &rest[found + word.len()..];
+            assert_eq!(statements.len(), 1, "{context}");
+            let mut rest = statements[0].as_str();
+            for word in words.iter().filter(|word| uses_column_names || !COLUMNS.contains(word)) {
+                let offset =
+                    rest.find(word).unwrap_or_else(|| panic!("{context}; {word:?} is missing or out of order"));
+                rest = &rest[offset + word.len()..];
             }
-            assert!(!got[0].contains(case.forbidden), "{shown}");
+            assert!(!statements[0].contains(case.forbidden), "{context}");
         }
     }
 }
 
 /// Returns the statements that `statement` captures in the part of `log` after `log_offset`, and advances the offset.
-fn new_statements(log: &str, seen: &mut usize, statement: &Regex) -> Vec<String> {
-    let new = log.get(*seen..).unwrap_or_default();
-    *seen = log.len();
-    new.lines().filter_map(|line| Some(statement.captures(line)?[1].to_owned())).collect()
+fn new_statements(log: &str, log_offset: &mut usize, statement: &Regex) -> Vec<String> {
+    let new_text = log.get(*log_offset..).unwrap_or_default();
+    *log_offset = log.len();
+    new_text.lines().filter_map(|line| Some(statement.captures(line)?[1].to_owned())).collect()
 }
 
 #[test]
-fn postgresql_sites() {
+fn pushes_down_to_postgresql_sites() {
     let servers = [(); 2].map(|()| {
         let mut server = PostgreSql::start();
-        server.set("log_statement=all");
+        server.add_setting("log_statement=all");
         server.crash();
         server.start_again().unwrap_or_else(|e| panic!("{e}"));
         server
     });
     let statement = Regex::new(r#"LOG: .*?(SELECT .*FROM "atoll"\."f\d+".*)"#).unwrap_or_else(|e| panic!("{e}"));
-    let mut seen = [0, 0];
+    let mut log_offset = [0, 0];
     let sites = [0, 1].map(|n: usize| format!("ENGINE postgres OPTIONS (url '{}')", servers[n].url()));
-    check(sites, true, || [0, 1].map(|n: usize| new_statements(&servers[n].log(), &mut seen[n], &statement)));
+    check_pushdown(sites, true, || {
+        [0, 1].map(|n: usize| new_statements(&servers[n].log(), &mut log_offset[n], &statement))
+    });
 }
 
 #[test]
-fn mariadb_sites() {
+fn pushes_down_to_mariadb_sites() {
     let mut servers = [(); 2].map(|()| {
         MariaDb::start(&["general-log=1", "general-log-file=general"])
             .unwrap_or_else(|e| panic!("could not start MariaDB: {e}"))
     });
     let statement =
         Regex::new(r"(?:Query|Execute)\t.*?(SELECT .*FROM `test\d+`\.`f\d+`.*)").unwrap_or_else(|e| panic!("{e}"));
-    let mut seen = [0, 0];
+    let mut log_offset = [0, 0];
     let sites = [0, 1].map(|n: usize| {
         let url = servers[n].fresh_database().unwrap_or_else(|e| panic!("could not create a database: {e}"));
         format!("ENGINE mysql OPTIONS (url '{url}')")
     });
-    check(sites, false, || [0, 1].map(|n: usize| new_statements(&servers[n].general_log(), &mut seen[n], &statement)));
+    check_pushdown(sites, false, || {
+        [0, 1].map(|n: usize| new_statements(&servers[n].general_log(), &mut log_offset[n], &statement))
+    });
 }

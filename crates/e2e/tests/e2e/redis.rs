@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 /// Repeats `query` until it is served from the cache. Every result must equal `expected`.
 #[track_caller]
 fn await_cache_hit(client: &mut Client, query: &str, expected: &str) {
-    let (began, hits) = (Instant::now(), rows(client, "SELECT hits FROM atoll.cache"));
+    let (started, hits) = (Instant::now(), rows(client, "SELECT hits FROM atoll.cache"));
     while rows(client, "SELECT hits FROM atoll.cache") == hits {
         assert_eq!(rows(client, query), [expected], "{query}");
-        assert!(began.elapsed() < Duration::from_secs(30), "{query} was not cached");
+        assert!(started.elapsed() < Duration::from_secs(30), "{query} was not cached");
     }
 }
 
@@ -60,12 +60,8 @@ fn results_are_correct_despite_cache_server_faults() {
     }
     let keys = redis.run_command(&["KEYS", "atoll-*"]);
     assert_eq!(keys.lines().count(), queries.len());
-    assert!(
-        keys.lines().all(|key| redis
-            .run_command(&["TTL", key])
-            .trim()
-            .parse()
-            .is_ok_and(|left| (200..=300).contains(&left)))
-    );
+    assert!(keys.lines().all(|key| {
+        redis.run_command(&["TTL", key]).trim().parse().is_ok_and(|ttl_seconds| (200..=300).contains(&ttl_seconds))
+    }));
     assert_eq!(rows(&mut client, "SELECT answers FROM atoll.cache"), ["0"]);
 }

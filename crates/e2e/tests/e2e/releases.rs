@@ -10,8 +10,8 @@ fn replace_data_directory(atoll: &mut Atoll, archive: &Path) {
     atoll.terminate().expect("server should stop cleanly");
     let data = atoll.data();
     fs::remove_dir_all(&data).and_then(|()| fs::create_dir(&data)).expect("should recreate the data directory");
-    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(&data).status();
-    assert!(unpacked.is_ok_and(|status| status.success()), "could not extract {}", archive.display());
+    let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(&data).status();
+    assert!(status.is_ok_and(|status| status.success()), "could not extract {}", archive.display());
 }
 
 /// Runs a script with psql and returns its output, with errors interleaved.
@@ -30,7 +30,7 @@ fn psql_output(atoll: &Atoll, script: &Path) -> String {
 
 /// Returns the lines of psql's output. A `VERIFY` summary is reduced to the table and the number of findings, because
 /// the amount compared depends on the release.
-fn comparable(output: &str) -> Vec<String> {
+fn normalize_output(output: &str) -> Vec<String> {
     let line = |line: &str| match (line.split_once("|||summary|"), line.rsplit_once(", ")) {
         (Some((table, _)), Some((_, findings))) => format!("{table}: {findings}"),
         _ => line.to_owned(),
@@ -50,13 +50,14 @@ fn opens_data_directory_of_every_release() {
                 continue;
             }
             // Archives are named `NAME.tar.gz`.
-            let named = archive.with_extension("");
+            let base_path = archive.with_extension("");
             let mut atoll = Atoll::start();
             replace_data_directory(&mut atoll, &archive);
             atoll.restart().unwrap_or_else(|e| panic!("{}: {e}", archive.display()));
-            let expected = fs::read_to_string(named.with_extension("txt")).expect("should read the expected output");
-            let found = psql_output(&atoll, &named.with_extension("sql"));
-            assert_eq!(comparable(&found), comparable(&expected), "{}", archive.display());
+            let expected =
+                fs::read_to_string(base_path.with_extension("txt")).expect("should read the expected output");
+            let actual = psql_output(&atoll, &base_path.with_extension("sql"));
+            assert_eq!(normalize_output(&actual), normalize_output(&expected), "{}", archive.display());
             opened.push(release.file_name());
         }
     }

@@ -19,10 +19,10 @@ fn start() -> (Atoll, Client) {
 }
 
 /// Returns a query with a chain of CTEs, each of which reads the previous one twice.
-fn doubling_with(levels: usize) -> String {
+fn doubling_cte_query(levels: usize) -> String {
     let level = |n: usize| format!(", w{} AS (SELECT n FROM w{n} UNION ALL SELECT n FROM w{n})", n + 1);
-    let all: String = (0..levels).map(level).collect();
-    format!("WITH w0 AS (SELECT n FROM t){all} SELECT count(*) FROM w{levels}")
+    let ctes: String = (0..levels).map(level).collect();
+    format!("WITH w0 AS (SELECT n FROM t){ctes} SELECT count(*) FROM w{levels}")
 }
 
 #[track_caller]
@@ -58,7 +58,7 @@ fn exponential_statements_are_rejected() {
         assert_too_large(&mut client, &format!("SELECT {expr} AS v FROM t"));
     }
     assert_too_large(&mut client, &format!("UPDATE t SET n = {}", nested(30, "coalesce(", "n", ", 0)")));
-    assert_too_large(&mut client, &doubling_with(40));
+    assert_too_large(&mut client, &doubling_cte_query(40));
     let doubled_column = nested(25, "(SELECT n + n AS n FROM ", "t", ") q");
     assert_too_large(&mut client, &format!("SELECT n FROM {doubled_column} WHERE n > 0"));
 }
@@ -67,7 +67,7 @@ fn exponential_statements_are_rejected() {
 fn statement_timeout_interrupts_planning() {
     let (_atoll, mut client) = start();
     // The plan has thousands of nodes. PREPARE only plans, and never yields to a timer.
-    let prepare = format!("PREPARE p AS {}", doubling_with(11));
+    let prepare = format!("PREPARE p AS {}", doubling_cte_query(11));
     run(&mut client, "SET statement_timeout = 1");
     assert_eq!(expect_sql_error(&mut client, &prepare).0, "57014");
 }
@@ -97,13 +97,14 @@ fn huge_results_are_rejected_before_they_are_built() {
         assert_too_large(&mut client, sql);
     }
     // The memory pool counts the delimiters too, and may be exhausted first.
-    let delimited = "SELECT string_agg(g::text, repeat('x', 10000) ORDER BY g) FROM generate_series(1, 1000000) g";
-    let (sqlstate, message) = expect_sql_error(&mut client, delimited);
+    let long_delimiter_sql =
+        "SELECT string_agg(g::text, repeat('x', 10000) ORDER BY g) FROM generate_series(1, 1000000) g";
+    let (sqlstate, message) = expect_sql_error(&mut client, long_delimiter_sql);
     assert!(matches!(sqlstate.as_str(), "54000" | "53200"), "{sqlstate}: {message}");
     // The limit is on the result, not on the worst case.
     assert_eq!(rows(&mut client, "SELECT length(replace(repeat('a', 100000), 'x', repeat('b', 100000)))"), ["100000"]);
-    let joined = "SELECT length(string_agg(s, repeat('-', 100) ORDER BY id)) FROM t";
-    assert_eq!(rows(&mut client, joined), ["104"]);
+    let string_agg_sql = "SELECT length(string_agg(s, repeat('-', 100) ORDER BY id)) FROM t";
+    assert_eq!(rows(&mut client, string_agg_sql), ["104"]);
 }
 
 #[test]

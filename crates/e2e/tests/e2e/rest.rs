@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 struct Http(SocketAddr, Vec<String>);
 
 impl Http {
-    fn with(&self, header: &str) -> Http {
+    fn with_header(&self, header: &str) -> Http {
         Http(self.0, [self.1.clone(), vec![header.to_owned()]].concat())
     }
 
@@ -55,7 +55,7 @@ impl Http {
     }
 }
 
-const RECORDS: &str =
+const CREATE_RECORDS_SQL: &str =
     "CREATE TABLE records (partition_key text, clustering_key text, value text DEFAULT 'none', color text,
                        PRIMARY KEY (partition_key, clustering_key))";
 
@@ -66,14 +66,15 @@ fn start(schema: &str) -> (Atoll, Http) {
     (atoll, http)
 }
 
-fn encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
 #[test]
 fn writes_and_reads_rows_by_key() {
-    let (_atoll, http) =
-        start(&format!("{RECORDS} PARTITION BY HASH (partition_key) WITH (fragments = 4); CREATE TABLE bare (n int)"));
+    let (_atoll, http) = start(&format!(
+        "{CREATE_RECORDS_SQL} PARTITION BY HASH (partition_key) WITH (fragments = 4); CREATE TABLE bare (n int)"
+    ));
     let alpha = json!({ "partitionKey": "alpha", "clustering_key": "a" });
     let mut row = json!({ "partition_key": "alpha", "clustering_key": "a", "value": "none", "color": null });
     assert_eq!(http.expect("POST /data/records", &alpha, 201), json!({ "success": true, "row": row }));
@@ -84,7 +85,7 @@ fn writes_and_reads_rows_by_key() {
     http.expect("PUT /data/records/alpha/a", &row, 200);
     assert_eq!(http.ok("GET /data/records"), json!({ "data": [row], "next": null }));
 
-    let none = Value::Null;
+    let no_body = Value::Null;
     for (line, body, status, sqlstate) in [
         ("POST /data/records", &alpha, 409, "23505"),
         ("POST /data/records", &json!({}), 409, "23502"),
@@ -92,45 +93,45 @@ fn writes_and_reads_rows_by_key() {
         ("POST /data/records", &json!({ "partitionKey": "a", "partition_key": "b" }), 400, "42701"),
         ("POST /data/records", &json!([alpha]), 422, "08P01"),
         ("POST /data/records?value=v", &alpha, 400, "42P02"),
-        ("PUT /data/records/alpha/b?value=v", &none, 404, "P0002"),
-        ("PUT /data/records/alpha/a", &none, 400, "42P02"),
-        ("PUT /data/records/alpha/a?value=%FF", &none, 400, "22021"),
+        ("PUT /data/records/alpha/b?value=v", &no_body, 404, "P0002"),
+        ("PUT /data/records/alpha/a", &no_body, 400, "42P02"),
+        ("PUT /data/records/alpha/a?value=%FF", &no_body, 400, "22021"),
         ("PUT /data/records/alpha/a?value=v", &json!({ "clustering_key": "b" }), 400, "22023"),
-        ("PUT /data/records/alpha?value=v", &none, 405, "0A000"),
-        ("DELETE /data/records/alpha", &none, 405, "0A000"),
-        ("DELETE /data/records", &none, 405, "0A000"),
-        ("DELETE /data/records/alpha/a?value=other", &none, 400, "42P02"),
+        ("PUT /data/records/alpha?value=v", &no_body, 405, "0A000"),
+        ("DELETE /data/records/alpha", &no_body, 405, "0A000"),
+        ("DELETE /data/records", &no_body, 405, "0A000"),
+        ("DELETE /data/records/alpha/a?value=other", &no_body, 400, "42P02"),
         ("DELETE /data/records/alpha/a", &json!({ "value": "other" }), 422, "08P01"),
-        ("GET /data/records/alpha/a/b", &none, 404, "42704"),
-        ("GET /data/records?color=blue", &none, 400, "42P02"),
-        ("GET /data/records?limit=10001", &none, 400, "22023"),
-        ("GET /data/records?after=alpha", &none, 400, "22023"),
-        ("GET /data/query_index?field=color&value=red", &none, 400, "42704"),
-        ("GET /data/nothing", &none, 404, "42P01"),
-        ("GET /data/pg_class", &none, 404, "42P01"),
-        ("GET /data/bare", &none, 501, "0A000"),
+        ("GET /data/records/alpha/a/b", &no_body, 404, "42704"),
+        ("GET /data/records?color=blue", &no_body, 400, "42P02"),
+        ("GET /data/records?limit=10001", &no_body, 400, "22023"),
+        ("GET /data/records?after=alpha", &no_body, 400, "22023"),
+        ("GET /data/query_index?field=color&value=red", &no_body, 400, "42704"),
+        ("GET /data/nothing", &no_body, 404, "42P01"),
+        ("GET /data/pg_class", &no_body, 404, "42P01"),
+        ("GET /data/bare", &no_body, 501, "0A000"),
     ] {
         http.assert_error(line, body, status, sqlstate);
     }
-    http.with("Idempotency-Key: 1").assert_error("DELETE /data/records/alpha/a", &none, 501, "0A000");
+    http.with_header("Idempotency-Key: 1").assert_error("DELETE /data/records/alpha/a", &no_body, 501, "0A000");
     assert_eq!(http.ok("GET /data/records/alpha/a"), row, "rejected requests must not change the row");
     http.ok("DELETE /data/records/alpha/a");
-    http.assert_error("GET /data/records/alpha/a", &none, 404, "P0002");
+    http.assert_error("GET /data/records/alpha/a", &no_body, 404, "P0002");
 }
 
 #[test]
 fn special_characters_in_names_and_keys_round_trip() {
-    let odd = r#"a"'); --/?&$1\é"#;
-    let name = format!("\"{}\"", odd.replace('"', "\"\""));
+    let special_name = r#"a"'); --/?&$1\é"#;
+    let name = format!("\"{}\"", special_name.replace('"', "\"\""));
     let (_atoll, http) = start(&format!("CREATE TABLE {name} ({name} text PRIMARY KEY, v jsonb)"));
-    let table = format!("/data/{}", encoded(odd));
-    let mut keys = vec![odd, "", "scan_range", "a b+c", "' OR ''='"];
+    let table = format!("/data/{}", percent_encode(special_name));
+    let mut keys = vec![special_name, "", "scan_range", "a b+c", "' OR ''='"];
     for key in &keys {
-        http.expect(&format!("POST {table}"), &json!({ odd: key, "v": key }), 201);
-        assert_eq!(http.ok(&format!("GET {table}/{}", encoded(key))), json!({ odd: key, "v": key }));
+        http.expect(&format!("POST {table}"), &json!({ special_name: key, "v": key }), 201);
+        assert_eq!(http.ok(&format!("GET {table}/{}", percent_encode(key))), json!({ special_name: key, "v": key }));
     }
     keys.sort_unstable();
-    assert_eq!(json!(http.pages(&format!("{table}?limit=1"), odd)), json!([keys, 5]));
+    assert_eq!(json!(http.pages(&format!("{table}?limit=1"), special_name)), json!([keys, 5]));
 }
 
 #[test]
@@ -157,7 +158,7 @@ fn pagination_returns_each_row_once() {
 #[test]
 fn enforces_caller_privileges_and_prefers_endpoints() {
     let (atoll, http) = start(&format!(
-        "{RECORDS}; CREATE ROLE ann LOGIN PASSWORD 'pw'; GRANT INSERT ON records TO ann;
+        "{CREATE_RECORDS_SQL}; CREATE ROLE ann LOGIN PASSWORD 'pw'; GRANT INSERT ON records TO ann;
          CREATE ENDPOINT GET '/data/records/own/{{id}}' RETURNS ROW AS SELECT :id::text AS id;
          CREATE ENDPOINT POST '/cluster/actions/rebalance' RETURNS ROW AS SELECT 'mine' AS whose"
     ));
@@ -166,7 +167,7 @@ fn enforces_caller_privileges_and_prefers_endpoints() {
     http.assert_error("DELETE /data/records/own/7", &Value::Null, 405, "0A000");
 
     let (ann, row) =
-        (http.with("Authorization: Basic YW5uOnB3"), json!({ "partition_key": "a", "clustering_key": "b" }));
+        (http.with_header("Authorization: Basic YW5uOnB3"), json!({ "partition_key": "a", "clustering_key": "b" }));
     assert_eq!(ann.expect("POST /data/records", &row, 201), json!({ "success": true }));
     for line in [
         "GET /data/records",
@@ -176,7 +177,7 @@ fn enforces_caller_privileges_and_prefers_endpoints() {
     ] {
         ann.assert_error(line, &Value::Null, 403, "42501");
     }
-    http.with("Authorization: Basic YW5uOm5v").assert_error("GET /data/nothing", &Value::Null, 401, "28P01");
+    http.with_header("Authorization: Basic YW5uOm5v").assert_error("GET /data/nothing", &Value::Null, 401, "28P01");
     let cross_origin = request(http.0, &["POST /cluster/actions/reset_metrics", "Origin: http://example.com"], &[]);
     assert_eq!(cross_origin.expect("server should respond").status, 415);
     assert_eq!(rows(&mut connect(&atoll), "SELECT value FROM records"), ["none"]);
@@ -189,19 +190,19 @@ fn enforces_caller_privileges_and_prefers_endpoints() {
 #[test]
 fn actions_identify_fragments_by_position() {
     let (atoll, http) = start(&format!(
-        "{RECORDS} PARTITION BY RANGE (partition_key);
+        "{CREATE_RECORDS_SQL} PARTITION BY RANGE (partition_key);
          CREATE TABLE high PARTITION OF records FOR VALUES FROM ('m') TO (MAXVALUE);
          CREATE TABLE low PARTITION OF records FOR VALUES FROM (MINVALUE) TO ('m');
          CREATE TABLE hashed (id int PRIMARY KEY) WITH (fragments = 3)"
     ));
     let names = |action: &str| {
-        let done = http.ok(&format!("POST /cluster/actions/{action}"));
+        let response = http.ok(&format!("POST /cluster/actions/{action}"));
         json!(
-            done["fragments"]
+            response["fragments"]
                 .as_array()
                 .expect("response should list the fragments")
                 .iter()
-                .map(|one| &one["name"])
+                .map(|fragment| &fragment["name"])
                 .collect::<Vec<_>>()
         )
     };
@@ -233,29 +234,30 @@ fn sessions_and_request_ids_work_across_nodes() {
     let cluster = Cluster::start(3);
     let table = "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (fragments = 1, replicas = 3, replication = 'leaderless', topology = 'ring')";
     run(&mut connect(&cluster), &format!("{table}; CREATE TABLE plain (id int PRIMARY KEY)"));
-    let at = |node: usize| Http(cluster.node(node % 3 + 1).http_address(), vec![]);
-    let after = |node: usize, response: &HttpResponse| {
-        at(node).with(&format!("Atoll-Session: {}", response.header("atoll-session").unwrap_or_default()))
+    let client_of = |node: usize| Http(cluster.node(node % 3 + 1).http_address(), vec![]);
+    let client_with_session_of = |node: usize, response: &HttpResponse| {
+        client_of(node).with_header(&format!("Atoll-Session: {}", response.header("atoll-session").unwrap_or_default()))
     };
-    let mut clocks = 0;
+    let mut session_header_count = 0;
     for id in 0..20 {
-        let written =
-            at(id).with(&format!("Idempotency-Key: r{id}")).send("POST /data/t", &json!({ "id": id, "n": 1 }));
-        let response: Value = serde_json::from_slice(&written.body).expect("response should be JSON");
+        let write_response = client_of(id)
+            .with_header(&format!("Idempotency-Key: r{id}"))
+            .send("POST /data/t", &json!({ "id": id, "n": 1 }));
+        let response: Value = serde_json::from_slice(&write_response.body).expect("response should be JSON");
         assert!(
             response["achieved"]["natural"].as_u64() >= Some(1) && response["achieved"]["hinted"] == 0,
             "{response}"
         );
-        clocks += usize::from(written.header("atoll-session").is_some());
-        assert_eq!(after(id + 2, &written).ok(&format!("GET /data/t/{id}"))["n"], 1);
-        let again = after(id + 1, &written).with(&format!("Idempotency-Key: r{id}"));
-        let again = again.send("POST /data/t", &json!({ "id": id, "n": 1 }));
-        assert_eq!((again.status, again.header("idempotency-replayed")), (201, Some("true")));
+        session_header_count += usize::from(write_response.header("atoll-session").is_some());
+        assert_eq!(client_with_session_of(id + 2, &write_response).ok(&format!("GET /data/t/{id}"))["n"], 1);
+        let retry = client_with_session_of(id + 1, &write_response).with_header(&format!("Idempotency-Key: r{id}"));
+        let retry = retry.send("POST /data/t", &json!({ "id": id, "n": 1 }));
+        assert_eq!((retry.status, retry.header("idempotency-replayed")), (201, Some("true")));
     }
-    assert!(clocks > 0);
-    let query = |sql: &str| at(0).expect("POST /query", &json!({ "query": sql }), 200);
+    assert!(session_header_count > 0);
+    let query = |sql: &str| client_of(0).expect("POST /query", &json!({ "query": sql }), 200);
     assert!(query("UPDATE t SET n = 2 WHERE id = 0")["achieved"].is_object());
     assert!(query("INSERT INTO plain VALUES (1)")["achieved"].is_null());
-    assert!(at(0).send("GET /data/plain", &Value::Null).header("atoll-session").is_none());
-    at(0).with("Atoll-Session: nonsense").assert_error("GET /data/t", &Value::Null, 400, "22023");
+    assert!(client_of(0).send("GET /data/plain", &Value::Null).header("atoll-session").is_none());
+    client_of(0).with_header("Atoll-Session: nonsense").assert_error("GET /data/t", &Value::Null, 400, "22023");
 }

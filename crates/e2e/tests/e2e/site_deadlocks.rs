@@ -20,21 +20,21 @@ fn start_with_locked_rows(sites: &[&str]) -> (Atoll, Vec<Client>) {
         run(&mut client, &format!("CREATE TABLE t{n} (id int PRIMARY KEY, by int) WITH (sites = 's{n}')"));
         run(&mut client, &format!("INSERT INTO t{n} VALUES (1, 0), (2, 0)"));
     }
-    let holding = |n: usize| {
+    let lock_holder = |n: usize| {
         let mut client = connect(&atoll);
         run(&mut client, "BEGIN");
         run(&mut client, &format!("UPDATE t{n} SET by = {} WHERE id = 1", n + 1));
         client
     };
-    let holding = (0..sites.len()).map(holding).collect();
-    (atoll, holding)
+    let lock_holder = (0..sites.len()).map(lock_holder).collect();
+    (atoll, lock_holder)
 }
 
-fn at_postgresql(server: &PostgreSql) -> String {
+fn postgresql_site(server: &PostgreSql) -> String {
     format!("ENGINE postgres OPTIONS (url '{}')", server.url())
 }
 
-fn at_mariadb(server: &mut MariaDb) -> String {
+fn mariadb_site(server: &mut MariaDb) -> String {
     format!("ENGINE mysql OPTIONS (url '{}')", server.fresh_database().expect("should create a database"))
 }
 
@@ -55,9 +55,9 @@ fn try_commit(client: &mut Client, sql: &str) -> bool {
 fn check_one_victim(sites: &[&str]) {
     let (atoll, mut clients) = start_with_locked_rows(sites);
     let count = clients.len();
-    let began = Instant::now();
+    let started = Instant::now();
     let outcomes: Vec<bool> = std::thread::scope(|scope| {
-        let all: Vec<_> = clients
+        let threads: Vec<_> = clients
             .iter_mut()
             .enumerate()
             .map(|(n, client)| {
@@ -65,52 +65,52 @@ fn check_one_victim(sites: &[&str]) {
                 scope.spawn(move || try_commit(client, &sql))
             })
             .collect();
-        all.into_iter().map(|one| one.join().expect("transaction should commit or fail with 40P01")).collect()
+        threads.into_iter().map(|one| one.join().expect("transaction should commit or fail with 40P01")).collect()
     });
-    let took = began.elapsed();
-    assert!(took < DETECTION_TIMEOUT, "{sites:?}: resolving the deadlock took {took:?}");
+    let elapsed = started.elapsed();
+    assert!(elapsed < DETECTION_TIMEOUT, "{sites:?}: resolving the deadlock took {elapsed:?}");
     assert_eq!(outcomes.iter().filter(|committed| !**committed).count(), 1, "{sites:?}: {outcomes:?}");
     let mut client = connect(&atoll);
     for n in 0..count {
         // The row was last updated by the transaction that waited for it, unless that transaction was the victim.
-        let wanted_by = (n + count - 1) % count;
-        let by = if outcomes[wanted_by] { wanted_by } else { n };
+        let waiter = (n + count - 1) % count;
+        let last_writer = if outcomes[waiter] { waiter } else { n };
         assert_eq!(
             rows(&mut client, &format!("SELECT by FROM t{n} WHERE id = 1")),
-            [(by + 1).to_string()],
+            [(last_writer + 1).to_string()],
             "{sites:?}: {outcomes:?}"
         );
     }
 }
 
 #[test]
-fn over_two_postgresql_sites() {
+fn resolves_deadlock_across_two_postgresql_sites() {
     let (one, other) = (PostgreSql::start(), PostgreSql::start());
-    check_one_victim(&[&at_postgresql(&one), &at_postgresql(&other)]);
+    check_one_victim(&[&postgresql_site(&one), &postgresql_site(&other)]);
 }
 
 #[test]
-fn over_three_postgresql_sites() {
+fn resolves_deadlock_across_three_postgresql_sites() {
     let mut server = PostgreSql::start();
     let mut site = || {
         server.fresh_database();
-        at_postgresql(&server)
+        postgresql_site(&server)
     };
     check_one_victim(&[&site(), &site(), &site()]);
 }
 
 #[test]
-fn over_postgresql_and_an_embedded_site() {
+fn resolves_deadlock_across_postgresql_and_embedded_site() {
     let server = PostgreSql::start();
-    check_one_victim(&[&at_postgresql(&server), "ENGINE embedded"]);
+    check_one_victim(&[&postgresql_site(&server), "ENGINE embedded"]);
 }
 
 #[test]
-fn over_mariadb_and_others() {
+fn resolves_deadlock_across_mariadb_and_other_sites() {
     let (mut mariadb, postgresql) = (MariaDb::start(&[]).expect("MariaDB should start"), PostgreSql::start());
-    check_one_victim(&[&at_mariadb(&mut mariadb), &at_postgresql(&postgresql)]);
-    check_one_victim(&[&at_mariadb(&mut mariadb), &at_mariadb(&mut mariadb)]);
-    check_one_victim(&[&at_mariadb(&mut mariadb), "ENGINE embedded"]);
+    check_one_victim(&[&mariadb_site(&mut mariadb), &postgresql_site(&postgresql)]);
+    check_one_victim(&[&mariadb_site(&mut mariadb), &mariadb_site(&mut mariadb)]);
+    check_one_victim(&[&mariadb_site(&mut mariadb), "ENGINE embedded"]);
 }
 
 /// The cycle includes a direct client of the site, which holds a row that one transaction needs and waits for a row
@@ -118,21 +118,21 @@ fn over_mariadb_and_others() {
 #[test]
 fn detects_cycle_through_direct_client_of_site() {
     let (one, other) = (PostgreSql::start(), PostgreSql::start());
-    let (_atoll, mut clients) = start_with_locked_rows(&[&at_postgresql(&one), &at_postgresql(&other)]);
+    let (_atoll, mut clients) = start_with_locked_rows(&[&postgresql_site(&one), &postgresql_site(&other)]);
     let mut direct_client = connect(&one);
     let table =
         rows(&mut direct_client, "SELECT format('atoll.%I', tablename) FROM pg_tables WHERE tablename ~ '^f[0-9]+$'");
     run(&mut direct_client, "BEGIN");
     run(&mut direct_client, &format!("UPDATE {} SET by = 0 WHERE id = 2", table[0]));
-    let began = Instant::now();
+    let started = Instant::now();
     let outcomes: Vec<bool> = std::thread::scope(|scope| {
         let sql = [format!("UPDATE {} SET by = 0 WHERE id = 1", table[0]), "UPDATE t1 SET by = 1 WHERE id = 1".into()];
         let sql = sql.into_iter().chain(["UPDATE t0 SET by = 2 WHERE id = 2".into()]);
-        let all = std::iter::once(&mut direct_client).chain(&mut clients).zip(sql);
-        let all: Vec<_> = all.map(|(client, sql)| scope.spawn(move || try_commit(client, &sql))).collect();
-        all.into_iter().map(|one| one.join().expect("transaction should commit or fail with 40P01")).collect()
+        let threads = std::iter::once(&mut direct_client).chain(&mut clients).zip(sql);
+        let threads: Vec<_> = threads.map(|(client, sql)| scope.spawn(move || try_commit(client, &sql))).collect();
+        threads.into_iter().map(|one| one.join().expect("transaction should commit or fail with 40P01")).collect()
     });
-    assert!(began.elapsed() < DETECTION_TIMEOUT, "resolving the deadlock took {:?}", began.elapsed());
+    assert!(started.elapsed() < DETECTION_TIMEOUT, "resolving the deadlock took {:?}", started.elapsed());
     assert!(outcomes == [true, true, false] || outcomes == [true, false, true], "{outcomes:?}");
 }
 
@@ -140,13 +140,13 @@ fn detects_cycle_through_direct_client_of_site() {
 #[test]
 fn waiting_without_cycle_is_not_a_deadlock() {
     let (one, other) = (PostgreSql::start(), PostgreSql::start());
-    let (_atoll, mut clients) = start_with_locked_rows(&[&at_postgresql(&one), &at_postgresql(&other)]);
+    let (_atoll, mut clients) = start_with_locked_rows(&[&postgresql_site(&one), &postgresql_site(&other)]);
     let (first, second) = clients.split_at_mut(1);
     std::thread::scope(|scope| {
-        let waits = scope.spawn(|| try_commit(&mut second[0], "UPDATE t0 SET by = 2 WHERE id = 1"));
+        let waiter = scope.spawn(|| try_commit(&mut second[0], "UPDATE t0 SET by = 2 WHERE id = 1"));
         std::thread::sleep(DETECTION_TIMEOUT);
         run(&mut first[0], "COMMIT");
-        assert!(waits.join().expect("thread should not panic"), "the waiting transaction was aborted");
+        assert!(waiter.join().expect("thread should not panic"), "the waiting transaction was aborted");
     });
 }
 
@@ -178,6 +178,6 @@ fn failed_transaction_releases_locks_in_atoll() {
 #[test]
 fn failed_transaction_releases_locks_on_external_site() {
     let (atoll, server) = (Atoll::start(), PostgreSql::start());
-    run(&mut connect(&atoll), &format!("CREATE SITE s {}", at_postgresql(&server)));
+    run(&mut connect(&atoll), &format!("CREATE SITE s {}", postgresql_site(&server)));
     check_failed_transaction_releases_locks(&atoll, "WITH (sites = 's')");
 }

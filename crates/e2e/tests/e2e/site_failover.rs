@@ -24,20 +24,20 @@ const READ_BOTH_SQL: &str = "SELECT here.n, there.n FROM here JOIN there USING (
 /// Statements that update the row on each site.
 const CHANGES: [&str; 2] = ["UPDATE here SET n = n + 1", "UPDATE there SET n = n + 1"];
 
-/// Atoll with two external databases, the sites `near` and `far`. The site `far` is reached through a forwarder that
+/// Atoll with two external databases, the sites `near` and `far_address`. The site `far_address` is reached through a forwarder that
 /// can be redirected.
 struct Fixture {
     atoll: Atoll,
     _near: PostgreSql,
     /// The real address of the second database.
-    far: SocketAddr,
+    far_address: SocketAddr,
     forwarder: Forwarder,
 }
 
 impl Fixture {
     /// Starts the fixture. `url` builds the second site's URL from the forwarder's address.
-    fn start(far: SocketAddr, engine: &str, url: impl Fn(SocketAddr) -> String) -> (Fixture, Client) {
-        let forwarder = Forwarder::to(far).expect("forwarder should bind a port");
+    fn start(far_address: SocketAddr, engine: &str, url: impl Fn(SocketAddr) -> String) -> (Fixture, Client) {
+        let forwarder = Forwarder::to(far_address).expect("forwarder should bind a port");
         let (atoll, near) = (Atoll::start(), PostgreSql::start());
         let mut client = connect(&atoll);
         run(&mut client, &format!("CREATE SITE near ENGINE postgres OPTIONS (url '{}')", near.url()));
@@ -46,31 +46,31 @@ impl Fixture {
             run(&mut client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, n int) WITH (sites = '{site}')"));
             run(&mut client, &format!("INSERT INTO {table} VALUES (1, 0)"));
         }
-        (Fixture { atoll, _near: near, far, forwarder }, client)
+        (Fixture { atoll, _near: near, far_address, forwarder }, client)
     }
 
     fn over_postgresql(server: &dyn Server) -> (Fixture, Client) {
-        Self::start(server.address(), "postgres", |at| format!("postgres://postgres@{at}/postgres"))
+        Self::start(server.address(), "postgres", |address| format!("postgres://postgres@{address}/postgres"))
     }
 
     /// Commits `changes`, and breaks the connection to the second site just before `command` reaches it. Returns how
     /// long COMMIT took.
-    fn commit(&self, client: &mut Client, changes: &[&str], command: &'static str) -> Duration {
+    fn commit_with_site_failure(&self, client: &mut Client, changes: &[&str], command: &'static str) -> Duration {
         run(client, "BEGIN");
         changes.iter().for_each(|sql| run(client, sql));
         self.forwarder.break_before(command);
-        let began = Instant::now();
+        let started = Instant::now();
         run(client, "COMMIT");
         assert!(self.forwarder.is_broken(), "{command} was never sent to the site");
-        began.elapsed()
+        started.elapsed()
     }
 }
 
 /// Polls until the condition holds, and panics on timeout.
 fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let began = Instant::now();
+    let started = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < BACKGROUND_TIMEOUT, "timed out waiting until {description}");
+        assert!(started.elapsed() < BACKGROUND_TIMEOUT, "timed out waiting until {description}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -90,18 +90,18 @@ fn is_commit_visible(client: &mut Client) -> bool {
 
 /// Redirects the site to the standby before promoting it. Until then, the standby has the prepared transaction but does
 /// not list it.
-fn check_commit_reaches_standby(restarts: bool) {
+fn check_commit_reaches_standby(restarts_atoll: bool) {
     let primary = PostgreSql::start();
     let standby = Standby::start(&primary);
     let (mut fixture, mut client) = Fixture::over_postgresql(&primary);
-    fixture.commit(&mut client, &CHANGES, "COMMIT PREPARED");
+    fixture.commit_with_site_failure(&mut client, &CHANGES, "COMMIT PREPARED");
     standby.catch_up(&primary);
     drop(primary);
-    if restarts {
+    if restarts_atoll {
         fixture.atoll.kill();
     }
     fixture.forwarder.redirect_to(standby.address());
-    if restarts {
+    if restarts_atoll {
         fixture.atoll.restart().unwrap_or_else(|e| panic!("{e}"));
     }
     let mut client = connect(&fixture.atoll);
@@ -135,8 +135,8 @@ fn standby_is_read_only_site() {
     fixture.forwarder.redirect_to(standby.address());
     eventually("the standby serves reads", || client.query("SELECT sum(n) FROM there").is_ok());
     assert_eq!(expect_sql_error(&mut client, "UPDATE there SET n = 2").0, "25006");
-    let problems = "SELECT site, problem IS NOT NULL FROM atoll.in_doubt";
-    assert_eq!(rows(&mut client, problems), ["far,t"], "a standby cannot list prepared transactions");
+    let problems_sql = "SELECT site, problem IS NOT NULL FROM atoll.in_doubt";
+    assert_eq!(rows(&mut client, problems_sql), ["far,t"], "a standby cannot list prepared transactions");
     drop(primary);
     standby.promote();
     eventually("the site is back", || client.query("UPDATE there SET n = 2").is_ok());
@@ -152,14 +152,18 @@ fn check_failed_site_does_not_block(fixture: &Fixture, mut client: Client, comma
     );
     run(&mut client, "INSERT INTO copied VALUES (1, 0)");
     for changes in [&CHANGES[..], &["UPDATE copied SET n = n + 1"]] {
-        let took = fixture.commit(&mut client, changes, command);
-        assert!(took < NONBLOCKING_TIMEOUT, "{changes:?}: COMMIT took {took:?}");
-        let began = Instant::now();
+        let elapsed = fixture.commit_with_site_failure(&mut client, changes, command);
+        assert!(elapsed < NONBLOCKING_TIMEOUT, "{changes:?}: COMMIT took {elapsed:?}");
+        let started = Instant::now();
         run(&mut client, "UPDATE here SET n = n + 1");
         run(&mut client, "UPDATE copied SET n = n + 1");
-        assert!(began.elapsed() < NONBLOCKING_TIMEOUT, "{changes:?}: later transactions waited {:?}", began.elapsed());
+        assert!(
+            started.elapsed() < NONBLOCKING_TIMEOUT,
+            "{changes:?}: later transactions waited {:?}",
+            started.elapsed()
+        );
 
-        fixture.forwarder.redirect_to(fixture.far);
+        fixture.forwarder.redirect_to(fixture.far_address);
         let not_serving_sql = "SELECT count(*) FROM atoll.replicas WHERE state <> 'serving'";
         eventually("the site is back", || {
             client.query(READ_BOTH_SQL).is_ok() && rows(&mut client, not_serving_sql) == ["0"]
@@ -180,7 +184,7 @@ fn commit_does_not_wait_for_failed_postgresql() {
 fn commit_does_not_wait_for_failed_mariadb() {
     let mut far = MariaDb::start(&[]).expect("MariaDB should start");
     far.fresh_database().expect("should create a database");
-    let url = |at: SocketAddr| format!("mysql://{}:{}@{at}/test0", mariadb::USER, mariadb::PASSWORD);
+    let url = |address: SocketAddr| format!("mysql://{}:{}@{address}/test0", mariadb::USER, mariadb::PASSWORD);
     let (fixture, client) = Fixture::start(far.address(), "mysql", url);
     check_failed_site_does_not_block(&fixture, client, "XA COMMIT");
 }
@@ -190,7 +194,7 @@ fn commit_does_not_wait_for_failed_mariadb() {
 fn read_only_mariadb_cannot_report_prepared_transactions() {
     let mut server = MariaDb::start(&[]).expect("MariaDB should start");
     let url = server.fresh_database().expect("should create a database");
-    server.set("read-only=1".to_owned());
+    server.add_setting("read-only=1".to_owned());
     server.crash();
     server.start_again().expect("MariaDB should restart");
     let atoll = Atoll::start();

@@ -59,10 +59,10 @@ fn restart(atoll: &mut Atoll) -> Client {
     connect(&*atoll)
 }
 
-fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let began = Instant::now();
+fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
+    let started = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        assert!(started.elapsed() < TIMEOUT, "timed out waiting until {description}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -70,9 +70,9 @@ fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 /// Returns a transaction name from the server's first incarnation, and the name of its branch at site `s`.
 fn transaction_names(client: &mut Client) -> (String, String) {
     await_query_result(client, "SELECT count(*) > 0 FROM atoll.transactions_log", &["t"]);
-    let logged = rows(client, "SELECT transaction_name FROM atoll.transactions_log LIMIT 1").remove(0);
+    let logged_name = rows(client, "SELECT transaction_name FROM atoll.transactions_log LIMIT 1").remove(0);
     let site = rows(client, "SELECT site_id FROM atoll.sites WHERE name = 's'").remove(0);
-    let transaction = format!("{logged}000");
+    let transaction = format!("{logged_name}000");
     let branch = format!("{transaction}_{site}");
     (transaction, branch)
 }
@@ -96,8 +96,8 @@ fn assert_copy_is_rejected(original: &Atoll) {
         assert_eq!((sqlstate.as_str(), message.contains("in use by another server")), ("08006", true), "{message}");
     }
     run(&mut client, "DROP TABLE single");
-    let problem = "SELECT problem LIKE '%in use by another server%' FROM atoll.in_doubt WHERE site = 's'";
-    assert_eq!(rows(&mut client, problem), ["t"]);
+    let problem_sql = "SELECT problem LIKE '%in use by another server%' FROM atoll.in_doubt WHERE site = 's'";
+    assert_eq!(rows(&mut client, problem_sql), ["t"]);
     let mut client = connect(original);
     run(&mut client, "INSERT INTO single VALUES (2)");
     assert_eq!(rows(&mut client, "SELECT id FROM single ORDER BY id"), ["1", "2"]);
@@ -188,7 +188,7 @@ fn assert_loss_is_handled(client: &mut Client, expected: &str, mut count_at_site
     run(client, "INSERT INTO pair VALUES (99, 99)");
 }
 
-fn count_at(site_client: &mut Client, table: &str) -> Option<String> {
+fn count_rows_at_site(site_client: &mut Client, table: &str) -> Option<String> {
     site_client.query(&format!("SELECT count(*) FROM atoll.{table}")).ok()?.scalar().map(str::to_owned)
 }
 
@@ -198,7 +198,7 @@ fn emptied_postgresql_site_is_rebuilt() {
     let (_atoll, mut client) = start("postgres", &server.url());
     let (mut site_client, table) = (connect(&server), pair_table(&mut client));
     run(&mut site_client, "DROP SCHEMA atoll CASCADE");
-    assert_loss_is_handled(&mut client, "20", || count_at(&mut site_client, &table));
+    assert_loss_is_handled(&mut client, "20", || count_rows_at_site(&mut site_client, &table));
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn restored_site_does_not_serve_stale_rows() {
     run(&mut admin, "DROP DATABASE test0 WITH (FORCE)");
     run(&mut admin, "ALTER DATABASE backup RENAME TO test0");
     let (mut client, mut site_client) = (restart(&mut atoll), connect(&server));
-    assert_loss_is_handled(&mut client, "21", || count_at(&mut site_client, &table));
+    assert_loss_is_handled(&mut client, "21", || count_rows_at_site(&mut site_client, &table));
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn rebuild_recreates_dropped_table() {
     run(&mut site_client, &format!("DROP TABLE atoll.{table}"));
     run(&mut client, &format!("REBUILD FRAGMENT {fragment} OF pair AT s"));
     await_query_result(&mut client, REPLICAS_NOT_SERVING, &["0"]);
-    assert_eq!(count_at(&mut site_client, &table).as_deref(), Some("20"));
+    assert_eq!(count_rows_at_site(&mut site_client, &table).as_deref(), Some("20"));
 }
 
 #[test]

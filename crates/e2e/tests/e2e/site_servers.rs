@@ -78,12 +78,12 @@ fn advance_transaction_id(server: &mut PostgreSql, next: u32) {
     // The number of transaction statuses in each `pg_xact` file.
     const XACTS_PER_FILE: u32 = 1 << 20;
     let file = next / XACTS_PER_FILE;
-    let (account, states) = (server_account().expect("accounts"), data.join(format!("pg_xact/{file:04X}")));
-    std::fs::write(&states, vec![0; XACTS_PER_FILE as usize / 4]).expect("should write the pg_xact file");
+    let (account, xact_file) = (server_account().expect("accounts"), data.join(format!("pg_xact/{file:04X}")));
+    std::fs::write(&xact_file, vec![0; XACTS_PER_FILE as usize / 4]).expect("should write the pg_xact file");
     let programs = postgres_programs().expect("PostgreSQL should be installed");
     let mut reset = Command::new(programs.join("pg_resetwal"));
     if let Some((uid, gid)) = account {
-        std::os::unix::fs::chown(&states, Some(uid), Some(gid)).expect("should change the file's owner");
+        std::os::unix::fs::chown(&xact_file, Some(uid), Some(gid)).expect("should change the file's owner");
         reset.uid(uid).gid(gid);
     }
     let reset =
@@ -149,8 +149,8 @@ fn compares_text_across_collations() {
     for (table, collation) in [("a", "C.utf8"), ("b", "POSIX"), ("c", "default")] {
         run(&mut site_client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, x text COLLATE \"{collation}\")"));
         run(&mut site_client, &format!("INSERT INTO {table} VALUES (1, 'one'), (2, '{table}'), (3, NULL)"));
-        let adopted = format!("TABLESPACE s OPTIONS (table 'public.{table}')");
-        run(&mut client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, x text) {adopted}"));
+        let adopt_clause = format!("TABLESPACE s OPTIONS (table 'public.{table}')");
+        run(&mut client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, x text) {adopt_clause}"));
     }
     run(&mut client, "CREATE TABLE d (id int PRIMARY KEY, x text) WITH (sites = 's')");
     run(&mut client, "INSERT INTO d VALUES (1, 'one'), (2, 'd'), (3, NULL)");
@@ -195,30 +195,36 @@ fn reports_prepared_statement_limit() {
 fn verifies_certificate_against_sslrootcert() {
     let mut server = PostgreSql::start();
     let data = PathBuf::from(rows(&mut connect(&server), "SHOW data_directory").remove(0));
-    let (atoll, own, other) = (Atoll::start(), data.join("own"), data.join("other"));
-    for directory in [&own, &other] {
+    let (atoll, server_ca, other_ca) = (Atoll::start(), data.join("own"), data.join("other"));
+    for directory in [&server_ca, &other_ca] {
         let mut command = atoll_command().expect("atoll binary should be built");
-        let made =
+        let output =
             command.args(["cert", "1", "db.example.com", "--dir"]).arg(directory).output().expect("certificates");
-        assert!(made.status.success(), "{made:?}");
+        assert!(output.status.success(), "{output:?}");
     }
     if let Some((uid, gid)) = server_account().expect("accounts") {
-        for file in [own.clone(), own.join("node-1.pem"), own.join("node-1-key.pem")] {
+        for file in [server_ca.clone(), server_ca.join("node-1.pem"), server_ca.join("node-1-key.pem")] {
             std::os::unix::fs::chown(file, Some(uid), Some(gid)).expect("should change the file's owner");
         }
     }
     for setting in ["ssl=on", "ssl_cert_file=own/node-1.pem", "ssl_key_file=own/node-1-key.pem"] {
-        server.set(setting);
+        server.add_setting(setting);
     }
     server.crash();
     server.start_again().unwrap_or_else(|e| panic!("{e}"));
     let mut client = connect(&atoll);
-    for (n, (mode, authority, is_good)) in
-        [("require", &own, true), ("require", &other, false), ("verify-full", &own, false)].into_iter().enumerate()
+    for (n, (mode, authority, should_connect)) in
+        [("require", &server_ca, true), ("require", &other_ca, false), ("verify-full", &server_ca, false)]
+            .into_iter()
+            .enumerate()
     {
         let url = format!("{}?sslmode={mode}&sslrootcert={}/ca.pem", server.url(), authority.display());
         run(&mut client, &format!("CREATE SITE s{n} ENGINE postgres OPTIONS (url '{url}')"));
-        let used = client.query(&format!("CREATE TABLE t{n} (id int PRIMARY KEY) WITH (sites = 's{n}')"));
-        assert_eq!(used.as_ref().err().and_then(|e| e.sqlstate()), (!is_good).then_some("08006"), "{url}: {used:?}");
+        let result = client.query(&format!("CREATE TABLE t{n} (id int PRIMARY KEY) WITH (sites = 's{n}')"));
+        assert_eq!(
+            result.as_ref().err().and_then(|e| e.sqlstate()),
+            (!should_connect).then_some("08006"),
+            "{url}: {result:?}"
+        );
     }
 }

@@ -50,13 +50,13 @@ impl Fixture {
     }
 }
 
-const USERS: &str = "CREATE TABLE users (uid text PRIMARY KEY, name varchar(40), region text NOT NULL)";
+const CREATE_USERS_SQL: &str = "CREATE TABLE users (uid text PRIMARY KEY, name varchar(40), region text NOT NULL)";
 
 #[test]
 fn adopts_existing_tables_as_fragments() {
     let (fixture, mut client) = Fixture::start();
     let mut hongkong = connect(&fixture.hongkong);
-    run(&mut hongkong, USERS);
+    run(&mut hongkong, CREATE_USERS_SQL);
     run(&mut hongkong, "INSERT INTO users SELECT 'h' || n, 'Name ' || n, 'hk' FROM generate_series(1, 100) n");
     run(
         &mut client,
@@ -172,8 +172,8 @@ fn sites_are_altered_and_passwords_are_not_shown() {
         (format!("ALTER SITE nowhere OPTIONS (SET url '{url}')"), "42704"),
         (format!("CREATE SITE x ENGINE postgres OPTIONS (uri '{url}')"), "22023"),
     ] {
-        let (got, message) = expect_sql_error(&mut client, &sql);
-        assert_eq!(got, sqlstate, "{sql}: {message}");
+        let (actual_sqlstate, message) = expect_sql_error(&mut client, &sql);
+        assert_eq!(actual_sqlstate, sqlstate, "{sql}: {message}");
         outputs.push(message);
     }
     run(
@@ -181,22 +181,22 @@ fn sites_are_altered_and_passwords_are_not_shown() {
         &format!("ALTER SITE hongkong OPTIONS (SET url '{url}?application_name=altered', ADD pool_size '3')"),
     );
     run(&mut client, "INSERT INTO t VALUES (1)");
-    let altered = "SELECT count(*) > 0 FROM pg_stat_activity WHERE application_name = 'altered'";
-    assert_eq!(rows(&mut connect(&fixture.hongkong), altered), ["t"]);
+    let altered_connections_sql = "SELECT count(*) > 0 FROM pg_stat_activity WHERE application_name = 'altered'";
+    assert_eq!(rows(&mut connect(&fixture.hongkong), altered_connections_sql), ["t"]);
 
     // The password must not appear in any error, view, setting or log line.
     for view in VIEWS {
-        let shown = rows(&mut client, &format!("SELECT * FROM {view}"));
-        outputs.extend(shown);
+        let output = rows(&mut client, &format!("SELECT * FROM {view}"));
+        outputs.extend(output);
     }
     outputs.extend(rows(&mut client, "SHOW ALL"));
     outputs.push(std::fs::read_to_string(fixture.atoll.log()).unwrap_or_else(|e| panic!("{e}")));
-    if let Some(shown) = outputs.iter().find(|text| text.contains(PASSWORD)) {
-        panic!("a password was exposed: {shown}");
+    if let Some(output) = outputs.iter().find(|text| text.contains(PASSWORD)) {
+        panic!("a password was exposed: {output}");
     }
 }
 
-fn txn(fixture: &Fixture, arguments: &[&str]) -> Output {
+fn run_txn_command(fixture: &Fixture, arguments: &[&str]) -> Output {
     let mut command = atoll_command().unwrap_or_else(|e| panic!("{e}"));
     command.arg("txn").args(arguments).args(["--format", "csv", "--url", &fixture.atoll.url()]);
     command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"))
@@ -210,9 +210,9 @@ fn connects_to_local_server_over_unix_socket() {
     run(&mut client, "CREATE TABLE notes (id int PRIMARY KEY, text text) WITH (sites = 'near')");
     run(&mut client, "INSERT INTO notes VALUES (1, 'one'), (2, 'two')");
     assert_eq!(rows(&mut client, "SELECT text FROM notes WHERE id = 2"), ["two"]);
-    let by_socket =
+    let socket_connections_sql =
         "SELECT count(*) > 0 FROM pg_stat_activity WHERE application_name LIKE 'atoll%' AND client_addr IS NULL";
-    assert_eq!(rows(&mut connect(&server), by_socket), ["t"]);
+    assert_eq!(rows(&mut connect(&server), socket_connections_sql), ["t"]);
 }
 
 #[test]
@@ -227,9 +227,10 @@ fn lists_and_resolves_distributed_transactions() {
     }
     run(&mut client, "BEGIN");
     run(&mut client, "INSERT INTO t VALUES (1, 'hk'), (1, 'bj')");
-    let open = "SELECT state, participants, has_writes, transaction_name FROM atoll.transactions WHERE has_writes";
-    let shown = rows(&mut connect(&fixture.atoll), open);
-    assert!(shown == ["active,{hongkong,beijing},t,-"] || shown == ["active,{beijing,hongkong},t,-"], "{shown:?}");
+    let open_transactions_sql =
+        "SELECT state, participants, has_writes, transaction_name FROM atoll.transactions WHERE has_writes";
+    let output = rows(&mut connect(&fixture.atoll), open_transactions_sql);
+    assert!(output == ["active,{hongkong,beijing},t,-"] || output == ["active,{beijing,hongkong},t,-"], "{output:?}");
     run(&mut client, "COMMIT");
     let log = "SELECT outcome, participants, created_at <= ended_at, reason FROM atoll.transactions_log \
                ORDER BY created_at DESC LIMIT 1";
@@ -252,8 +253,11 @@ fn lists_and_resolves_distributed_transactions() {
     run(&mut hongkong, &format!("PREPARE TRANSACTION '{orphan}_{site}'"));
     let in_doubt = "SELECT site, transaction_name, owner, decision, age_ms >= 0, problem FROM atoll.in_doubt";
     assert_eq!(rows(&mut client, in_doubt), [format!("hongkong,{orphan},another node,-,t,-")]);
-    let listed = txn(&fixture, &["list"]);
-    assert!(listed.status.success() && String::from_utf8_lossy(&listed.stdout).contains(&orphan), "{listed:?}");
+    let list_output = run_txn_command(&fixture, &["list"]);
+    assert!(
+        list_output.status.success() && String::from_utf8_lossy(&list_output.stdout).contains(&orphan),
+        "{list_output:?}"
+    );
     assert_eq!(
         expect_sql_error(&mut client, &format!("SELECT atoll.resolve_transaction('{orphan}', 'perhaps')")).0,
         "22023"
@@ -262,11 +266,11 @@ fn lists_and_resolves_distributed_transactions() {
         expect_sql_error(&mut client, &format!("SELECT atoll.resolve_transaction('{name}', 'rollback')")).0,
         "42704"
     );
-    let resolved = txn(&fixture, &["resolve", &orphan, "commit"]);
-    assert!(resolved.status.success(), "{resolved:?}");
+    let resolve_output = run_txn_command(&fixture, &["resolve", &orphan, "commit"]);
+    assert!(resolve_output.status.success(), "{resolve_output:?}");
     assert_eq!(rows(&mut hongkong, "SELECT count(*) FROM marks"), ["1"]);
-    let again = txn(&fixture, &["resolve", &orphan, "commit"]);
-    assert_eq!(again.status.code(), Some(1), "{again:?}");
+    let second_resolve_output = run_txn_command(&fixture, &["resolve", &orphan, "commit"]);
+    assert_eq!(second_resolve_output.status.code(), Some(1), "{second_resolve_output:?}");
     assert_eq!(rows(&mut client, "SELECT reason FROM atoll.transactions_log LIMIT 1"), ["resolved by hand"]);
 
     // The transaction log survives a restart, and a site that is down is reported.
@@ -278,20 +282,26 @@ fn lists_and_resolves_distributed_transactions() {
         rows(&mut client, &format!("SELECT outcome FROM atoll.transactions_log WHERE transaction_name = '{name}'")),
         ["committed"]
     );
-    let problems = "SELECT site, gid, problem IS NOT NULL FROM atoll.in_doubt";
-    assert_eq!(rows(&mut client, problems), ["beijing,-,t"]);
+    let problems_sql = "SELECT site, gid, problem IS NOT NULL FROM atoll.in_doubt";
+    assert_eq!(rows(&mut client, problems_sql), ["beijing,-,t"]);
 }
 
 #[test]
 fn rejects_distributed_commit_without_prepared_transactions() {
     let (fixture, mut client) = Fixture::start();
-    let mut plain = PostgreSql::start();
-    plain.set("max_prepared_transactions=0");
-    plain.crash();
-    plain.start_again().unwrap_or_else(|e| panic!("{e}"));
-    let mut site_client = connect(&plain);
+    let mut server_without_prepared_transactions = PostgreSql::start();
+    server_without_prepared_transactions.add_setting("max_prepared_transactions=0");
+    server_without_prepared_transactions.crash();
+    server_without_prepared_transactions.start_again().unwrap_or_else(|e| panic!("{e}"));
+    let mut site_client = connect(&server_without_prepared_transactions);
     run(&mut site_client, "CREATE TABLE t (id int, region text, PRIMARY KEY (id, region))");
-    run(&mut client, &format!("CREATE SITE plain ENGINE postgres OPTIONS (url '{}')", site_url(&plain)));
+    run(
+        &mut client,
+        &format!(
+            "CREATE SITE plain ENGINE postgres OPTIONS (url '{}')",
+            site_url(&server_without_prepared_transactions)
+        ),
+    );
     run(&mut client, "CREATE TABLE t (id int, region text, PRIMARY KEY (id, region)) PARTITION BY LIST (region)");
     run(&mut client, "CREATE TABLE t_p PARTITION OF t FOR VALUES IN ('p') TABLESPACE plain OPTIONS (table 't')");
     run(&mut client, "CREATE TABLE t_hk PARTITION OF t FOR VALUES IN ('hk') TABLESPACE hongkong");
@@ -313,7 +323,7 @@ fn more_clients_than_pooled_connections_make_progress() {
         run(&mut client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, n int) WITH (sites = '{site}')"));
         run(&mut client, &format!("INSERT INTO {table} SELECT g, 0 FROM generate_series(0, 11) g"));
     }
-    let began = Instant::now();
+    let started = Instant::now();
     std::thread::scope(|scope| {
         for id in 0..12 {
             let fixture = &fixture;
@@ -331,7 +341,7 @@ fn more_clients_than_pooled_connections_make_progress() {
         }
     });
     // A deadlock on the connection pools would last until the 30 s timeout.
-    assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
     assert_eq!(rows(&mut client, "SELECT sum(l.n), sum(r.n) FROM west l JOIN east r USING (id)"), ["120,120"]);
 }
 

@@ -18,36 +18,37 @@ use std::path::PathBuf;
 /// Returns the known differences from PostgreSQL for a layout, from `tests/slt/known-failures.txt`. Each line has the
 /// layouts, script and statement, separated by tabs. The test fails on an unlisted failure and also on a listed
 /// statement that passes, so the list cannot become stale.
-fn known_failures(label: &str, run: &[PathBuf]) -> BTreeSet<(String, String)> {
+fn known_failures(label: &str, script_paths: &[PathBuf]) -> BTreeSet<(String, String)> {
     let path = atoll_e2e::repository().join("tests/slt/known-failures.txt");
     let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
-    let chosen: Vec<String> = run.iter().filter_map(|p| Some(p.file_name()?.to_string_lossy().into_owned())).collect();
+    let script_names: Vec<String> =
+        script_paths.iter().filter_map(|p| Some(p.file_name()?.to_string_lossy().into_owned())).collect();
     text.lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .filter_map(|line| {
             let mut fields = line.splitn(3, '\t');
             let (layouts, script, sql) = (fields.next()?, fields.next()?, fields.next()?);
-            let applies = layouts.split(',').any(|l| l == label) && chosen.iter().any(|c| c == script);
+            let applies = layouts.split(',').any(|l| l == label) && script_names.iter().any(|c| c == script);
             applies.then(|| (script.to_string(), sql.to_string()))
         })
         .collect()
 }
 
-fn report(label: &str, run: &[PathBuf], count: usize, failures: &[Failure]) {
+fn report(label: &str, script_paths: &[PathBuf], count: usize, failures: &[Failure]) {
     let key = |f: &Failure| {
         let script = f.location.rsplit_once(':').map_or(f.location.as_str(), |(script, _)| script);
         (script.to_string(), f.sql.split_whitespace().collect::<Vec<_>>().join(" "))
     };
-    let known = known_failures(label, run);
+    let expected_failures = known_failures(label, script_paths);
     let failed: BTreeSet<_> = failures.iter().map(key).collect();
-    let new: Vec<&Failure> = failures.iter().filter(|f| !known.contains(&key(f))).collect();
-    println!("{label}: {count} records, {} failed, {} of them unexpectedly", failures.len(), new.len());
-    for failure in &new {
+    let new_failures: Vec<&Failure> = failures.iter().filter(|f| !expected_failures.contains(&key(f))).collect();
+    println!("{label}: {count} records, {} failed, {} of them unexpectedly", failures.len(), new_failures.len());
+    for failure in &new_failures {
         println!("\n{} [{label}]\n{}\n{}", failure.location, failure.sql, failure.difference);
     }
-    let passing: Vec<_> = known.difference(&failed).collect();
+    let passing: Vec<_> = expected_failures.difference(&failed).collect();
     assert!(count > 0, "no record was run");
-    assert!(new.is_empty(), "{} of {count} records failed under layout {label}", new.len());
+    assert!(new_failures.is_empty(), "{} of {count} records failed under layout {label}", new_failures.len());
     assert!(
         passing.is_empty(),
         "these statements now pass; remove them from tests/slt/known-failures.txt: {passing:#?}"
@@ -80,8 +81,8 @@ fn on_fresh_servers<S: Server>(
     mut databases: impl FnMut() -> Vec<String>,
 ) {
     let (mut count, mut failures) = (0, Vec::new());
-    let run = scripts_for(layout, protocol);
-    for path in &run {
+    let script_paths = scripts_for(layout, protocol);
+    for path in &script_paths {
         let server = start();
         let (n, failed) = Script::read(path).run(&server, layout, protocol, &databases());
         count += n;
@@ -91,7 +92,7 @@ fn on_fresh_servers<S: Server>(
         Protocol::Simple => layout.name().to_string(),
         Protocol::Extended => format!("{}-extended", layout.name()),
     };
-    report(&label, &run, count, &failures);
+    report(&label, &script_paths, count, &failures);
 }
 
 /// Runs the scripts on Atoll. `databases` returns the URLs of fresh databases for each script, which become its first
@@ -178,7 +179,7 @@ fn one_node_queried_through_another() {
     on_fresh_servers(Layout::OtherNode, Protocol::Simple, || Cluster::start(2), Vec::new);
 }
 
-fn database(server: &mut PostgreSql) -> String {
+fn postgres_database(server: &mut PostgreSql) -> String {
     server.fresh_database();
     server.url()
 }
@@ -195,7 +196,7 @@ fn mariadb_database(server: &mut MariaDb) -> String {
 fn two_postgresql_servers() {
     let (mut one, mut two) = (PostgreSql::start(), PostgreSql::start());
     on_sites(Layout::PostgreSqlSites, Protocol::Simple, || {
-        vec![database(&mut one), database(&mut two), database(&mut one)]
+        vec![postgres_database(&mut one), postgres_database(&mut two), postgres_database(&mut one)]
     });
 }
 
@@ -210,7 +211,9 @@ fn two_mariadb_servers() {
 #[test]
 fn mixed_engines() {
     let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
-    on_sites(Layout::Engines, Protocol::Simple, || vec![database(&mut postgres), mariadb_database(&mut mariadb)]);
+    on_sites(Layout::Engines, Protocol::Simple, || {
+        vec![postgres_database(&mut postgres), mariadb_database(&mut mariadb)]
+    });
 }
 
 /// The scripts' tables are small, so with embedded sites most of their queries would otherwise use the small-plan fast

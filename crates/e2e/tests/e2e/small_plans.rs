@@ -4,7 +4,7 @@
 use atoll_e2e::server::{Atoll, PostgreSql};
 use atoll_e2e::sql_helpers::{connect, run};
 
-const ROWS: &str = "
+const POPULATE_SQL: &str = "
 INSERT INTO c SELECT i, CASE WHEN i % 7 > 0 THEN 'city ' || i % 7 END FROM generate_series(1, 300) g(i) WHERE i % 4 > 0;
 INSERT INTO o SELECT i, CASE WHEN i % 100 > 0 THEN i * 7 % 300 END, CASE WHEN i > 3 THEN i * 37 % 6007 END, i % 9 + 0.25
     FROM generate_series(1, 6000) g(i);
@@ -49,7 +49,7 @@ fn small_plans_match_postgresql() {
             run(client, &format!("CREATE TABLE c (id int PRIMARY KEY, city text) {options}"));
             run(client, &format!("CREATE TABLE o (id int PRIMARY KEY, c int, at int, price numeric(6,2)) {options}"));
             run(client, &format!("CREATE TABLE i (o int, line int, n int, PRIMARY KEY (o, line)) {options}"));
-            run(client, ROWS);
+            run(client, POPULATE_SQL);
         }
         for query in QUERIES {
             let before = atoll.metric(SMALL_PLANS_METRIC);

@@ -27,17 +27,17 @@ fn sequence_restart_is_transactional_on_every_node() {
     let mut clients: Vec<_> = (1..=3).map(|id| connect(cluster.node(id))).collect();
     run(&mut clients[0], "CREATE SEQUENCE q START 5");
     let mut next = 5;
-    for at in 0..3 {
-        let other = (at + 1) % 3;
-        run(&mut clients[at], "BEGIN; ALTER SEQUENCE q RESTART WITH 1");
-        assert_eq!(rows(&mut clients[at], "SELECT nextval('q')"), ["1"]);
-        run(&mut clients[at], "ROLLBACK");
+    for node_index in 0..3 {
+        let other = (node_index + 1) % 3;
+        run(&mut clients[node_index], "BEGIN; ALTER SEQUENCE q RESTART WITH 1");
+        assert_eq!(rows(&mut clients[node_index], "SELECT nextval('q')"), ["1"]);
+        run(&mut clients[node_index], "ROLLBACK");
         assert_eq!(rows(&mut clients[other], "SELECT nextval('q')"), [next.to_string()]);
 
         next += 100;
-        run(&mut clients[at], &format!("BEGIN; ALTER SEQUENCE q RESTART WITH {next}"));
-        assert_eq!(rows(&mut clients[at], "SELECT nextval('q')"), [next.to_string()]);
-        run(&mut clients[at], "COMMIT");
+        run(&mut clients[node_index], &format!("BEGIN; ALTER SEQUENCE q RESTART WITH {next}"));
+        assert_eq!(rows(&mut clients[node_index], "SELECT nextval('q')"), [next.to_string()]);
+        run(&mut clients[node_index], "COMMIT");
         assert_eq!(rows(&mut clients[other], "SELECT nextval('q')"), [(next + 1).to_string()]);
         next += 2;
     }

@@ -4,7 +4,7 @@
 //! The data is loaded with COPY. The queries have no LIMIT, so ties do not affect the results. Rows are compared
 //! regardless of order, and numbers are compared numerically.
 
-use atoll_e2e::compare::{Kind, format_row, same_rows};
+use atoll_e2e::compare::{ColumnKind, format_row, same_rows};
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use atoll_e2e::wire::{Client, Reply};
 use std::fmt::Write as _;
@@ -108,15 +108,15 @@ fn rows(table: &str) -> String {
     }
 }
 
-fn load(server: &dyn Server, spread: bool) -> Client {
+fn load(server: &dyn Server, is_distributed: bool) -> Client {
     let mut client = server.connect().expect("should connect");
-    if spread {
+    if is_distributed {
         for n in 1..=3 {
             client.query(&format!("CREATE SITE s{n} ENGINE embedded")).expect("CREATE SITE should succeed");
         }
     }
     for (table, columns, layout) in TABLES {
-        let create = format!("CREATE TABLE {table} ({columns}) {}", if spread { layout } else { "" });
+        let create = format!("CREATE TABLE {table} ({columns}) {}", if is_distributed { layout } else { "" });
         client.query(&create).unwrap_or_else(|e| panic!("{create}: {e}"));
         let data = rows(table);
         let reply = client.copy_in(&format!("COPY {table} FROM STDIN WITH (FORMAT csv)"), data.as_bytes());
@@ -155,25 +155,26 @@ fn run_query(client: &mut Client, number: usize) -> Result<Reply, String> {
     result
 }
 
-fn compare(spread: bool) {
+fn compare(is_distributed: bool) {
     let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
-    let (mut original, mut tested) = (load(&postgres, false), load(&atoll, spread));
-    original.query("ANALYZE").expect("statistics");
+    let (mut postgres_client, mut atoll_client) = (load(&postgres, false), load(&atoll, is_distributed));
+    postgres_client.query("ANALYZE").expect("statistics");
     let mut mismatches = Vec::new();
     for number in 1..=22 {
-        let expected = run_query(&mut original, number).unwrap_or_else(|e| panic!("query {number} on PostgreSQL: {e}"));
-        let found = match run_query(&mut tested, number) {
-            Ok(found) => found,
+        let expected =
+            run_query(&mut postgres_client, number).unwrap_or_else(|e| panic!("query {number} on PostgreSQL: {e}"));
+        let actual = match run_query(&mut atoll_client, number) {
+            Ok(actual) => actual,
             Err(e) => {
                 mismatches.push(format!("query {number}: {e}"));
                 continue;
             }
         };
-        let kinds: Vec<Kind> = (expected.columns.iter().flatten())
-            .map(|c| if Kind::of(c.type_oid) == Kind::Text { Kind::Text } else { Kind::Real })
+        let kinds: Vec<ColumnKind> = (expected.columns.iter().flatten())
+            .map(|c| if ColumnKind::of(c.type_oid) == ColumnKind::Text { ColumnKind::Text } else { ColumnKind::Real })
             .collect();
-        let written = |reply: &Reply| reply.rows.iter().map(format_row).collect::<Vec<_>>();
-        let (a, b) = (written(&expected), written(&found));
+        let format_rows = |reply: &Reply| reply.rows.iter().map(format_row).collect::<Vec<_>>();
+        let (a, b) = (format_rows(&expected), format_rows(&actual));
         if !same_rows(&kinds, &a, &b, false) {
             let first = |rows: &[String]| rows.iter().take(3).cloned().collect::<Vec<_>>().join("\n  ");
             mismatches.push(format!(

@@ -39,10 +39,10 @@ fn detects_changes_made_outside_atoll() {
         rows(&mut client, "VERIFY TABLE c")[0],
         "c,c,hongkong,different,(id)=(7),1,n different in the replica on site \"home\""
     );
-    let found = verify(&atoll, &["c"]);
-    let shown = String::from_utf8_lossy(&found.stdout);
-    assert_eq!((found.status.code(), shown.lines().count()), (Some(1), 3), "{found:?}");
-    assert!(shown.starts_with("table_name,fragment,site,kind,object,rows,detail\n"), "{shown}");
+    let output = verify(&atoll, &["c"]);
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert_eq!((output.status.code(), stdout.lines().count()), (Some(1), 3), "{output:?}");
+    assert!(stdout.starts_with("table_name,fragment,site,kind,object,rows,detail\n"), "{stdout}");
     let quiet = verify(&atoll, &["c", "--quiet"]);
     assert_eq!((quiet.status.code(), quiet.stdout.len()), (Some(1), 0), "{quiet:?}");
     assert_eq!(verify(&atoll, &["other"]).status.code(), Some(0));

@@ -18,10 +18,10 @@ const HEADER_BYTES: usize = SIGNATURE.len() + 8;
 /// The flag bits that a reader must understand. None is supported; the only one ever defined meant that rows have OIDs.
 const CRITICAL_FLAGS: u32 = 0xffff_0000;
 /// The trailer, which takes the place of a row's field count.
-const END: i16 = -1;
+const TRAILER: i16 = -1;
 
 /// Writes the header.
-pub(crate) fn begin(out: &mut Vec<u8>) {
+pub(crate) fn write_header(out: &mut Vec<u8>) {
     out.extend_from_slice(SIGNATURE);
     out.extend_from_slice(&[0; 8]);
 }
@@ -30,7 +30,7 @@ pub(crate) fn begin(out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// The errors of [`write_field`].
-pub(crate) fn row<'a>(
+pub(crate) fn write_row<'a>(
     columns: &[ResultColumn],
     cells: impl Iterator<Item = Cell<'a>>,
     out: &mut Vec<u8>,
@@ -43,8 +43,8 @@ pub(crate) fn row<'a>(
 }
 
 /// Writes the trailer.
-pub(crate) fn end(out: &mut Vec<u8>) {
-    out.extend_from_slice(&END.to_be_bytes());
+pub(crate) fn write_trailer(out: &mut Vec<u8>) {
+    out.extend_from_slice(&TRAILER.to_be_bytes());
 }
 
 fn bad_format(message: impl Into<Cow<'static, str>>) -> Error {
@@ -59,16 +59,16 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
 }
 
 /// Returns the length of the first row in `data`, or `None` if it is incomplete.
-fn row_length(data: &[u8], width: usize) -> Result<Option<usize>> {
+fn row_length(data: &[u8], column_count: usize) -> Result<Option<usize>> {
     let mut rest = data;
     let Some(fields) = take(&mut rest).map(i16::from_be_bytes) else { return Ok(None) };
-    if fields == END {
+    if fields == TRAILER {
         return Ok(Some(2));
     }
-    if usize::try_from(fields) != Ok(width) {
-        return Err(bad_format(format!("row field count is {fields}, expected {width}")));
+    if usize::try_from(fields) != Ok(column_count) {
+        return Err(bad_format(format!("row field count is {fields}, expected {column_count}")));
     }
-    for _ in 0..width {
+    for _ in 0..column_count {
         let Some(length) = take(&mut rest).map(i32::from_be_bytes) else { return Ok(None) };
         match usize::try_from(length) {
             Ok(length) => match rest.get(length..) {
@@ -88,9 +88,9 @@ impl Decoder {
     pub(super) fn decode_binary(&mut self, input: &mut &[u8]) -> Result<Option<RecordBatch>, CopyError> {
         let mut data = std::mem::take(&mut self.carry);
         data.extend_from_slice(std::mem::take(input));
-        let mut at = 0;
-        let decoded = self.decode_binary_rows(&data, &mut at);
-        data.drain(..at);
+        let mut offset = 0;
+        let decoded = self.decode_binary_rows(&data, &mut offset);
+        data.drain(..offset);
         self.carry = data;
         match decoded {
             Ok(true) => self.finish_batch().map(Some),
@@ -104,10 +104,10 @@ impl Decoder {
     }
 
     /// Decodes complete rows starting at `offset`, and advances it. Returns true if a batch is full.
-    fn decode_binary_rows(&mut self, data: &[u8], at: &mut usize) -> Result<bool, CopyError> {
+    fn decode_binary_rows(&mut self, data: &[u8], offset: &mut usize) -> Result<bool, CopyError> {
         if self.skip_header {
-            let known = data.len().min(SIGNATURE.len());
-            if data[..known] != SIGNATURE[..known] {
+            let prefix_len = data.len().min(SIGNATURE.len());
+            if data[..prefix_len] != SIGNATURE[..prefix_len] {
                 return Err(self.add_context(bad_format("COPY file signature not recognized"), None, None));
             }
             let Some(header) = data.get(SIGNATURE.len()..HEADER_BYTES) else { return Ok(false) };
@@ -126,22 +126,22 @@ impl Decoder {
             if data.len() < HEADER_BYTES + extension {
                 return Ok(false);
             }
-            *at = HEADER_BYTES + extension;
+            *offset = HEADER_BYTES + extension;
             self.skip_header = false;
         }
-        while *at < data.len() {
+        while *offset < data.len() {
             if self.ended {
                 return Err(self.add_context(bad_format("received copy data after EOF marker"), None, None));
             }
-            let rest = &data[*at..];
+            let rest = &data[*offset..];
             let length = row_length(rest, self.columns.len()).map_err(|e| self.add_context(e, None, None))?;
             let Some(length) = length else { break };
-            *at += length;
-            if rest.starts_with(&END.to_be_bytes()) {
+            *offset += length;
+            if rest.starts_with(&TRAILER.to_be_bytes()) {
                 self.ended = true;
                 continue;
             }
-            self.binary_fields(&rest[2..length])?;
+            self.decode_binary_fields(&rest[2..length])?;
             if self.count_row(length) {
                 return Ok(true);
             }
@@ -150,7 +150,7 @@ impl Decoder {
     }
 
     /// Decodes the fields of one row, whose lengths have been validated.
-    fn binary_fields(&mut self, mut fields: &[u8]) -> Result<(), CopyError> {
+    fn decode_binary_fields(&mut self, mut fields: &[u8]) -> Result<(), CopyError> {
         for column in 0..self.columns.len() {
             let length = take(&mut fields).map_or(-1, i32::from_be_bytes);
             let Ok(length) = usize::try_from(length) else {

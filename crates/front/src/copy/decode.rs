@@ -101,7 +101,7 @@ impl Decoder {
 
     /// Sets the session time zone used to parse values. The default is UTC.
     #[must_use]
-    pub fn in_zone(self, zone: Zone) -> Self {
+    pub fn with_time_zone(self, zone: Zone) -> Self {
         Decoder { zone, ..self }
     }
 
@@ -236,14 +236,14 @@ impl Decoder {
     fn find_terminator(&self, newline: u8, mut state: CsvScan, input: &[u8]) -> (Option<usize>, CsvScan) {
         match self.options.format {
             CopyFormat::Text => {
-                for at in memchr::memchr_iter(newline, input) {
-                    let mut slashes = input[..at].iter().rev().take_while(|b| **b == b'\\').count();
-                    if slashes == at {
-                        slashes += self.carry.iter().rev().take_while(|b| **b == b'\\').count();
+                for offset in memchr::memchr_iter(newline, input) {
+                    let mut backslashes = input[..offset].iter().rev().take_while(|b| **b == b'\\').count();
+                    if backslashes == offset {
+                        backslashes += self.carry.iter().rev().take_while(|b| **b == b'\\').count();
                     }
                     // An odd number of backslashes escapes the newline.
-                    if slashes % 2 == 0 {
-                        return (Some(at), state);
+                    if backslashes % 2 == 0 {
+                        return (Some(offset), state);
                     }
                 }
                 (None, state)
@@ -251,12 +251,12 @@ impl Decoder {
             CopyFormat::Csv => {
                 let (quote, escape) = (self.options.quote, self.options.escape);
                 let mut from = 0;
-                while let Some(at) = memchr::memchr3(newline, quote, escape, &input[from..]).map(|i| i + from) {
-                    if state.escaped && at > from {
+                while let Some(offset) = memchr::memchr3(newline, quote, escape, &input[from..]).map(|i| i + from) {
+                    if state.escaped && offset > from {
                         state.escaped = false;
                     }
-                    let byte = input[at];
-                    from = at + 1;
+                    let byte = input[offset];
+                    from = offset + 1;
                     if state.escaped {
                         state.escaped = false;
                     } else if state.quoted && byte == escape && escape != quote {
@@ -264,7 +264,7 @@ impl Decoder {
                     } else if byte == quote {
                         state.quoted = !state.quoted;
                     } else if byte == newline && !state.quoted {
-                        return (Some(at), CsvScan::default());
+                        return (Some(offset), CsvScan::default());
                     }
                 }
                 if from < input.len() {
@@ -306,8 +306,8 @@ impl Decoder {
             return Err(self.add_context(error, None, None));
         }
         match self.options.format {
-            CopyFormat::Text => self.text_fields(text)?,
-            CopyFormat::Csv => self.csv_fields(text)?,
+            CopyFormat::Text => self.decode_text_fields(text)?,
+            CopyFormat::Csv => self.decode_csv_fields(text)?,
             CopyFormat::Binary => {}
         }
         self.line += newlines;
@@ -332,16 +332,16 @@ impl Decoder {
             }
             _ => return Ok(()),
         };
-        let (found, hint) = if csv {
+        let (quoting, hint) = if csv {
             ("unquoted", format!("Use quoted CSV field to represent {name}."))
         } else {
             ("literal", format!("Use \"{escape}\" to represent {name}."))
         };
-        let error = Error::new(ErrorKind::BadCopyFormat, format!("{found} {name} found in data")).hint(hint);
+        let error = Error::new(ErrorKind::BadCopyFormat, format!("{quoting} {name} found in data")).hint(hint);
         Err(self.add_context(error, None, None))
     }
 
-    fn text_fields(&mut self, line: &str) -> Result<(), CopyError> {
+    fn decode_text_fields(&mut self, line: &str) -> Result<(), CopyError> {
         let delimiter = self.options.delimiter;
         let mut rest = Some(line);
         let mut column = 0;
@@ -352,11 +352,11 @@ impl Decoder {
             let end = loop {
                 match memchr::memchr2(delimiter, b'\\', &bytes[end..]).map(|i| i + end) {
                     None => break None,
-                    Some(at) if bytes[at] == delimiter => break Some(at),
-                    Some(at) => {
+                    Some(offset) if bytes[offset] == delimiter => break Some(offset),
+                    Some(offset) => {
                         escaped = true;
                         // The character after a backslash is data; it may be the delimiter.
-                        end = at + 2;
+                        end = offset + 2;
                         if end >= bytes.len() {
                             break None;
                         }
@@ -364,7 +364,7 @@ impl Decoder {
                 }
             };
             let (field, next) = match end {
-                Some(at) => (&from[..at], Some(&from[at + 1..])),
+                Some(offset) => (&from[..offset], Some(&from[offset + 1..])),
                 None => (from, None),
             };
             rest = next;
@@ -381,7 +381,7 @@ impl Decoder {
         self.check_row_complete(column, line)
     }
 
-    fn csv_fields(&mut self, line: &str) -> Result<(), CopyError> {
+    fn decode_csv_fields(&mut self, line: &str) -> Result<(), CopyError> {
         let (delimiter, quote, escape) = (self.options.delimiter, self.options.quote, self.options.escape);
         let bytes = line.as_bytes();
         let has_quotes = memchr::memchr(quote, bytes).is_some();
@@ -398,18 +398,18 @@ impl Decoder {
             } else {
                 let mut field = Vec::new();
                 let (mut quoted, mut any_quotes) = (false, false);
-                let mut at = from;
+                let mut offset = from;
                 let end = loop {
-                    let Some(&b) = bytes.get(at) else { break None };
-                    at += 1;
-                    if quoted && b == escape && bytes.get(at).is_some_and(|n| *n == quote || *n == escape) {
-                        field.push(bytes[at]);
-                        at += 1;
+                    let Some(&b) = bytes.get(offset) else { break None };
+                    offset += 1;
+                    if quoted && b == escape && bytes.get(offset).is_some_and(|n| *n == quote || *n == escape) {
+                        field.push(bytes[offset]);
+                        offset += 1;
                     } else if b == quote {
                         quoted = !quoted;
                         any_quotes = true;
                     } else if b == delimiter && !quoted {
-                        break Some(at - 1);
+                        break Some(offset - 1);
                     } else {
                         field.push(b);
                     }
@@ -426,7 +426,7 @@ impl Decoder {
             }
             column += 1;
             match next {
-                Some(at) => from = at + 1,
+                Some(offset) => from = offset + 1,
                 None => return self.check_row_complete(column, line),
             }
         }
@@ -483,11 +483,11 @@ impl Decoder {
             context.push_str(&format!(", column {}", column.name));
         }
         if let Some(text) = text {
-            let cut = text.char_indices().nth(MAX_EXCERPT_CHARS).map(|(end, _)| end);
+            let truncate_at = text.char_indices().nth(MAX_EXCERPT_CHARS).map(|(end, _)| end);
             context.push_str(&format!(
                 ": \"{}{}\"",
-                &text[..cut.unwrap_or(text.len())],
-                if cut.is_some() { "..." } else { "" }
+                &text[..truncate_at.unwrap_or(text.len())],
+                if truncate_at.is_some() { "..." } else { "" }
             ));
         }
         CopyError { error, context }
@@ -498,10 +498,10 @@ impl Decoder {
         let rows = std::mem::take(&mut self.rows);
         self.bytes = 0;
         let arrays: Vec<ArrayRef> = self.builders.iter_mut().map(Builder::finish).collect();
-        let fitted = arrays.into_iter().zip(self.schema.fields()).map(|(array, field)| {
+        let cast_arrays = arrays.into_iter().zip(self.schema.fields()).map(|(array, field)| {
             if array.data_type() == field.data_type() { Ok(array) } else { arrow_cast::cast(&array, field.data_type()) }
         });
-        fitted
+        cast_arrays
             .collect::<Result<Vec<_>, _>>()
             .and_then(|arrays| {
                 let options = RecordBatchOptions::new().with_row_count(Some(rows));
@@ -517,26 +517,26 @@ impl Decoder {
 /// text contains no zero bytes.
 fn is_utf16(line: &[u8]) -> bool {
     let zeros = |from: usize| line.len() > 1 && line.iter().skip(from).step_by(2).all(|b| *b == 0);
-    let marked = line.starts_with(&[0xff, 0xfe]) || line.starts_with(&[0xfe, 0xff]);
-    marked || zeros(0) || (zeros(1) && line.len().is_multiple_of(2))
+    let has_bom = line.starts_with(&[0xff, 0xfe]) || line.starts_with(&[0xfe, 0xff]);
+    has_bom || zeros(0) || (zeros(1) && line.len().is_multiple_of(2))
 }
 
 /// Resolves the backslash escapes in a text-format field.
 fn unescape(field: &str) -> Result<Cow<'static, str>> {
     let bytes = field.as_bytes();
     let mut out = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(&b) = bytes.get(at) {
-        at += 1;
+    let mut offset = 0;
+    while let Some(&b) = bytes.get(offset) {
+        offset += 1;
         if b != b'\\' {
             out.push(b);
             continue;
         }
-        let Some(&c) = bytes.get(at) else {
+        let Some(&c) = bytes.get(offset) else {
             out.push(b'\\');
             break;
         };
-        at += 1;
+        offset += 1;
         let digits = |radix: u32, from: usize, max_digits: usize| {
             bytes[from..].iter().take(max_digits).take_while(|d| (**d as char).is_digit(radix)).count()
         };
@@ -548,20 +548,21 @@ fn unescape(field: &str) -> Result<Cow<'static, str>> {
             b't' => b'\t',
             b'v' => 11,
             b'0'..=b'7' => {
-                let count = digits(8, at, 2);
-                let code = bytes[at..at + count].iter().fold(u32::from(c - b'0'), |n, d| n * 8 + u32::from(d - b'0'));
-                at += count;
+                let count = digits(8, offset, 2);
+                let code =
+                    bytes[offset..offset + count].iter().fold(u32::from(c - b'0'), |n, d| n * 8 + u32::from(d - b'0'));
+                offset += count;
                 // Three octal digits can exceed a byte. As in PostgreSQL, keep the low eight bits.
                 (code & 0xff) as u8
             }
-            b'x' => match digits(16, at, 2) {
+            b'x' => match digits(16, offset, 2) {
                 0 => b'x',
                 count => {
-                    let code = bytes[at..at + count]
+                    let code = bytes[offset..offset + count]
                         .iter()
                         .filter_map(|d| (*d as char).to_digit(16))
                         .fold(0, |n, d| n * 16 + d);
-                    at += count;
+                    offset += count;
                     code as u8
                 }
             },

@@ -7,9 +7,9 @@ use atoll_model::{Result, SqlType, Zone};
 use atoll_ports::session::{CopyFormat, CopyOptions, ResultColumn};
 
 /// Writes the binary header, or the header line if one was requested.
-pub(crate) fn begin(options: &CopyOptions, columns: &[ResultColumn], out: &mut Vec<u8>) {
+pub(crate) fn write_header(options: &CopyOptions, columns: &[ResultColumn], out: &mut Vec<u8>) {
     if options.format == CopyFormat::Binary {
-        return binary::begin(out);
+        return binary::write_header(out);
     }
     if !options.header {
         return;
@@ -19,17 +19,17 @@ pub(crate) fn begin(options: &CopyOptions, columns: &[ResultColumn], out: &mut V
 }
 
 /// Writes the binary trailer. The other formats have none.
-pub(crate) fn end(options: &CopyOptions, out: &mut Vec<u8>) {
+pub(crate) fn write_trailer(options: &CopyOptions, out: &mut Vec<u8>) {
     if options.format == CopyFormat::Binary {
-        binary::end(out);
+        binary::write_trailer(out);
     }
 }
 
 /// Writes one row, formatting timestamps in `zone`.
 ///
 /// # Errors
-/// Only in binary format. See [`binary::row`].
-pub(crate) fn row<'a>(
+/// Only in binary format. See [`binary::write_row`].
+pub(crate) fn write_row<'a>(
     options: &CopyOptions,
     columns: &'a [ResultColumn],
     cells: impl Iterator<Item = Cell<'a>>,
@@ -37,7 +37,7 @@ pub(crate) fn row<'a>(
     out: &mut Vec<u8>,
 ) -> Result<()> {
     if options.format == CopyFormat::Binary {
-        return binary::row(columns, cells, out);
+        return binary::write_row(columns, cells, out);
     }
     write_fields(options, columns.iter().map(|c| &c.ty).zip(cells), zone, out);
     Ok(())
@@ -49,7 +49,7 @@ fn write_fields<'a>(
     zone: &Zone,
     out: &mut Vec<u8>,
 ) {
-    let line = out.len();
+    let line_start = out.len();
     for (i, (ty, cell)) in cells.enumerate() {
         if i > 0 {
             out.push(options.delimiter);
@@ -58,28 +58,28 @@ fn write_fields<'a>(
             out.extend_from_slice(options.null.as_bytes());
             continue;
         }
-        let at = out.len();
+        let field_start = out.len();
         write_text(ty, cell, zone, out);
         match options.format {
-            CopyFormat::Text => escape_text(options, at, out),
-            CopyFormat::Csv => quote_csv(options, at, out),
+            CopyFormat::Text => escape_text(options, field_start, out),
+            CopyFormat::Csv => quote_csv(options, field_start, out),
             CopyFormat::Binary => {}
         }
     }
     // Quote `\.` when it is alone on a line, or it would be read as the end-of-data marker.
-    if options.format == CopyFormat::Csv && out[line..] == *b"\\." {
-        out.splice(line.., [options.quote, b'\\', b'.', options.quote]);
+    if options.format == CopyFormat::Csv && out[line_start..] == *b"\\." {
+        out.splice(line_start.., [options.quote, b'\\', b'.', options.quote]);
     }
     out.push(b'\n');
 }
 
 /// Escapes `out[field_start..]` for the text format. Does not copy if nothing needs escaping.
-fn escape_text(options: &CopyOptions, at: usize, out: &mut Vec<u8>) {
+fn escape_text(options: &CopyOptions, field_start: usize, out: &mut Vec<u8>) {
     let special = |b: u8| b == b'\\' || b == options.delimiter || (8..=13).contains(&b);
-    if !out[at..].iter().any(|b| special(*b)) {
+    if !out[field_start..].iter().any(|b| special(*b)) {
         return;
     }
-    let raw = out.split_off(at);
+    let raw = out.split_off(field_start);
     for b in raw {
         let letter = match b {
             8 => b'b',
@@ -98,13 +98,13 @@ fn escape_text(options: &CopyOptions, at: usize, out: &mut Vec<u8>) {
     }
 }
 
-fn quote_csv(options: &CopyOptions, at: usize, out: &mut Vec<u8>) {
-    let field = &out[at..];
+fn quote_csv(options: &CopyOptions, field_start: usize, out: &mut Vec<u8>) {
+    let field = &out[field_start..];
     let special = |b: u8| b == options.delimiter || b == options.quote || b == b'\n' || b == b'\r';
     if field != options.null.as_bytes() && !field.iter().any(|b| special(*b)) {
         return;
     }
-    let raw = out.split_off(at);
+    let raw = out.split_off(field_start);
     out.push(options.quote);
     for b in raw {
         if b == options.quote || b == options.escape {

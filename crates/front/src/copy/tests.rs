@@ -33,16 +33,16 @@ fn decode(
     options: &CopyOptions,
     types: &[SqlType],
     data: &[u8],
-    cuts: &[usize],
+    chunk_sizes: &[usize],
 ) -> Result<Vec<RecordBatch>, (ErrorKind, String)> {
     let (columns, schema) = columns(types);
     let mut decoder =
         Decoder::new(options.clone(), "t".into(), columns, schema).map_err(|e| (e.kind(), String::new()))?;
     let mut batches = Vec::new();
     let mut rest = data;
-    let mut cuts = cuts.iter().copied().cycle();
+    let mut chunk_sizes = chunk_sizes.iter().copied().cycle();
     while !rest.is_empty() {
-        let (mut chunk, tail) = rest.split_at(cuts.next().unwrap_or(usize::MAX).clamp(1, rest.len()));
+        let (mut chunk, tail) = rest.split_at(chunk_sizes.next().unwrap_or(usize::MAX).clamp(1, rest.len()));
         rest = tail;
         while let Some(batch) = decoder.decode(&mut chunk).map_err(|e| (e.error.kind(), e.context))? {
             batches.push(batch);
@@ -56,15 +56,15 @@ fn decode(
 fn encode_batches(options: &CopyOptions, types: &[SqlType], batches: &[RecordBatch]) -> Vec<u8> {
     let (columns, _) = columns(types);
     let mut out = Vec::new();
-    encode::begin(options, &columns, &mut out);
+    encode::write_header(options, &columns, &mut out);
     for batch in batches {
         let cells = columns_of(batch, &columns).expect("column types are supported");
         for row in 0..batch.num_rows() {
-            encode::row(options, &columns, cells.iter().map(|c| c.cell(row)), &Zone::UTC, &mut out)
+            encode::write_row(options, &columns, cells.iter().map(|c| c.cell(row)), &Zone::UTC, &mut out)
                 .expect("values match the column types");
         }
     }
-    encode::end(options, &mut out);
+    encode::write_trailer(options, &mut out);
     out
 }
 
@@ -85,22 +85,22 @@ proptest! {
     fn encoded_rows_round_trip(
         options in formats(),
         rows in prop::collection::vec((any::<Option<i32>>(), prop::option::of("[a-c,|;\"\\\\\n\r\t.N ]{0,8}"), any::<bool>()), 0..12),
-        cuts in prop::collection::vec(1usize..9, 1..6),
+        chunk_sizes in prop::collection::vec(1usize..9, 1..6),
     ) {
         let types = [SqlType::Int4, SqlType::Text, SqlType::Bool];
         let (columns, _) = columns(&types);
         let mut data = Vec::new();
-        encode::begin(&options, &columns, &mut data);
+        encode::write_header(&options, &columns, &mut data);
         for (n, text, flag) in &rows {
             let values = [
                 n.map_or(Value::Null, Value::Int4),
                 text.clone().map_or(Value::Null, Value::Text),
                 Value::Bool(*flag),
             ];
-            encode::row(&options, &columns, values.iter().map(Cell::from), &Zone::UTC, &mut data).expect("values match the column types");
+            encode::write_row(&options, &columns, values.iter().map(Cell::from), &Zone::UTC, &mut data).expect("values match the column types");
         }
-        encode::end(&options, &mut data);
-        let batches = decode(&options, &types, &data, &cuts);
+        encode::write_trailer(&options, &mut data);
+        let batches = decode(&options, &types, &data, &chunk_sizes);
         prop_assert!(batches.is_ok(), "{:?}: {:?}", batches, String::from_utf8_lossy(&data));
         let batches = batches.unwrap_or_default();
         prop_assert_eq!(batches.iter().map(RecordBatch::num_rows).sum::<usize>(), rows.len());
@@ -113,15 +113,15 @@ proptest! {
     fn decoding_is_independent_of_chunking(
         options in formats(),
         data in prop::collection::vec(prop_oneof![prop::sample::select(&b"12,|\"\\\n\r\t.Nx"[..]), any::<u8>()], 0..80),
-        cuts in prop::collection::vec(1usize..5, 1..6),
+        chunk_sizes in prop::collection::vec(1usize..5, 1..6),
     ) {
         let types = [SqlType::Int4, SqlType::Text];
         let mut whole = Vec::new();
-        encode::begin(&options, &columns(&types).0, &mut whole);
+        encode::write_header(&options, &columns(&types).0, &mut whole);
         whole.extend(data);
         let data = whole;
         let whole = decode(&options, &types, &data, &[usize::MAX]);
-        let cut = decode(&options, &types, &data, &cuts);
+        let cut = decode(&options, &types, &data, &chunk_sizes);
         prop_assert_eq!(
             whole.map(|b| encode_batches(&options, &types, &b)),
             cut.map(|b| encode_batches(&options, &types, &b))
@@ -163,7 +163,7 @@ fn parses_and_validates_each_column_type() {
 #[test]
 fn rounds_times_to_column_precision() {
     let text = options(CopyFormat::Text);
-    for (ty, input, kept) in [
+    for (ty, input, expected) in [
         (SqlType::Time(Some(2)), "23:59:59.996", "24:00:00"),
         (SqlType::Timestamp(Some(0)), "1999-12-31 23:59:59.5", "1999-12-31 23:59:59"),
         (SqlType::Timestamp(None), "1999-12-31 23:59:59.5", "1999-12-31 23:59:59.5"),
@@ -176,7 +176,7 @@ fn rounds_times_to_column_precision() {
     ] {
         let types = [ty];
         let batches = decode(&text, &types, format!("{input}\n").as_bytes(), &[100]).expect("valid data");
-        assert_eq!(String::from_utf8_lossy(&encode_batches(&text, &types, &batches)), format!("{kept}\n"));
+        assert_eq!(String::from_utf8_lossy(&encode_batches(&text, &types, &batches)), format!("{expected}\n"));
     }
 }
 
@@ -197,11 +197,12 @@ fn handles_end_marker_header_and_line_numbers() {
         Err("COPY t, line 4, column c0: \"bad\"".to_string())
     );
     assert_eq!(rows(&csv, "a,b\n1,\"x\n").map_err(|e| e.0), Err(ErrorKind::BadCopyFormat));
-    let one = |data: &[u8]| decode(&options(CopyFormat::Text), &[SqlType::Text], data, &[100]).map_err(|e| e.0);
-    assert_eq!(one(b"\xff\n").err(), Some(ErrorKind::InvalidEncoding));
-    assert_eq!(one(b"a\0b\n").err(), Some(ErrorKind::InvalidEncoding));
-    assert_eq!(one(b"a\\000b\n").err(), Some(ErrorKind::InvalidEncoding));
-    assert!(one(b"\\x41\\102\\q\\\\\n").is_ok_and(|b| encode_batches(
+    let decode_one_column =
+        |data: &[u8]| decode(&options(CopyFormat::Text), &[SqlType::Text], data, &[100]).map_err(|e| e.0);
+    assert_eq!(decode_one_column(b"\xff\n").err(), Some(ErrorKind::InvalidEncoding));
+    assert_eq!(decode_one_column(b"a\0b\n").err(), Some(ErrorKind::InvalidEncoding));
+    assert_eq!(decode_one_column(b"a\\000b\n").err(), Some(ErrorKind::InvalidEncoding));
+    assert!(decode_one_column(b"\\x41\\102\\q\\\\\n").is_ok_and(|b| encode_batches(
         &options(CopyFormat::Text),
         &[SqlType::Text],
         &b
@@ -214,20 +215,20 @@ fn handles_end_marker_header_and_line_numbers() {
 fn accepts_cr_and_crlf_line_endings() {
     let types = [SqlType::Int4, SqlType::Text];
     let csv = CopyOptions { header: true, ..options(CopyFormat::Csv) };
-    for times in [1, 2, 10_000] {
+    for repetitions in [1, 2, 10_000] {
         for (options, line) in [(&csv, "1,\"x\ny\"|2,z|"), (&options(CopyFormat::Text), "1\tx\\\\|2\t\\N|")] {
             let header = if options.header { "a,b|" } else { "" };
-            let data = format!("{header}{}", line.repeat(times));
+            let data = format!("{header}{}", line.repeat(repetitions));
             let read = |data: &str, cut: usize| {
                 let batches = decode(options, &types, data.as_bytes(), &[cut]).map_err(|e| format!("{e:?}"))?;
                 Ok::<_, String>(encode_batches(options, &types, &batches))
             };
             let clean = read(&data.replace('|', "\n"), usize::MAX).expect("valid data");
-            assert!(clean.iter().filter(|b| **b == b'\n').count() >= 2 * times);
+            assert!(clean.iter().filter(|b| **b == b'\n').count() >= 2 * repetitions);
             for cut in [3, 70_000, usize::MAX] {
                 assert!(
                     read(&data.replace('|', "\r"), cut).as_ref() == Ok(&clean),
-                    "{times} repetitions, chunk size {cut}"
+                    "{repetitions} repetitions, chunk size {cut}"
                 );
                 assert!(
                     read(data.replace('|', "\r").trim_end(), cut).as_ref() == Ok(&clean),
@@ -275,8 +276,8 @@ fn reports_utf16_and_byte_order_mark() {
     }
     // PostgreSQL treats a byte order mark as data: a text column stores it, and a numeric column rejects it.
     let text = options(CopyFormat::Text);
-    let kept = decode(&text, &[SqlType::Text], "\u{feff}x\n".as_bytes(), &[100]).expect("text");
-    assert_eq!(encode_batches(&text, &[SqlType::Text], &kept), "\u{feff}x\n".as_bytes());
+    let batches = decode(&text, &[SqlType::Text], "\u{feff}x\n".as_bytes(), &[100]).expect("text");
+    assert_eq!(encode_batches(&text, &[SqlType::Text], &batches), "\u{feff}x\n".as_bytes());
     let (columns, schema) = columns(&types);
     let mut decoder = Decoder::new(text, "t".into(), columns, schema).expect("column types are supported");
     let error = decoder.decode(&mut "\u{feff}1\tx\n".as_bytes()).expect_err("invalid integer").error;
@@ -299,14 +300,14 @@ fn decodes_binary_rows_and_rejects_corrupt_data() {
     const HEAD: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
     let binary = options(CopyFormat::Binary);
     let types = [SqlType::Int4, SqlType::Varchar(Some(2))];
-    let with = |rows: &[u8]| decode(&binary, &types, &[HEAD, rows].concat(), &[3]);
+    let decode_rows = |rows: &[u8]| decode(&binary, &types, &[HEAD, rows].concat(), &[3]);
     let row = b"\0\x02\0\0\0\x04\0\0\0\x07\0\0\0\x02ab";
     let nulls = b"\0\x02\xff\xff\xff\xff\xff\xff\xff\xff";
     let whole = [&row[..], nulls, b"\xff\xff"].concat();
-    let batches = with(&whole).expect("valid data");
+    let batches = decode_rows(&whole).expect("valid data");
     assert_eq!(encode_batches(&binary, &types, &batches), [HEAD, &whole].concat());
     // As in PostgreSQL, the trailer is optional.
-    assert_eq!(with(row).map(|b| b.len()), Ok(1));
+    assert_eq!(decode_rows(row).map(|b| b.len()), Ok(1));
     for (rows, kind, context) in [
         (&b"\0\x01"[..], ErrorKind::BadCopyFormat, "COPY t, line 1"),
         (&row[..10], ErrorKind::BadCopyFormat, "COPY t, line 1"),
@@ -315,7 +316,7 @@ fn decodes_binary_rows_and_rejects_corrupt_data() {
         (b"\0\x02\0\0\0\x01\0\0\0\0\0", ErrorKind::InvalidBinary, "COPY t, line 1, column c0"),
         (b"\0\x02\xff\xff\xff\xff\0\0\0\x03abc", ErrorKind::StringTooLong, "COPY t, line 1, column c1"),
     ] {
-        assert_eq!(with(rows).expect_err("invalid data"), (kind, context.to_owned()), "{rows:?}");
+        assert_eq!(decode_rows(rows).expect_err("invalid data"), (kind, context.to_owned()), "{rows:?}");
     }
     assert_eq!(decode(&binary, &types, b"1\tab\n", &[9]).expect_err("text").0, ErrorKind::BadCopyFormat);
     assert_eq!(decode(&binary, &types, b"", &[9]).expect_err("nothing").0, ErrorKind::BadCopyFormat);

@@ -3,7 +3,7 @@
 //! Invariant: the response contains the executed statement and the table's resulting fragments, each with the number
 //! that identifies it in the next request.
 
-use super::built_in::{Caller, Parameters, missing, not_allowed, quoted};
+use super::built_in::{Caller, Parameters, missing_parameter, not_allowed, quote_identifier};
 use super::query::ExecutionOptions;
 use super::{ErrorAnswer, HttpError, body, idempotency};
 use atoll_model::FragmentBounds::{self, Hash, Range};
@@ -37,7 +37,7 @@ impl Action {
 /// The SQL statement for an action, and its target table if it has one.
 struct ActionStatement<'a> {
     sql: String,
-    table: Option<&'a Table>,
+    target_table: Option<&'a Table>,
 }
 
 /// The result of a successful action.
@@ -74,12 +74,13 @@ pub(super) async fn call(caller: &Caller<'_>, action: Action, request: Request) 
     let mut parameters = Parameters::from_uri(request.uri())?;
     idempotency::reject(request.headers())?;
     body::expect_empty(request).await?;
-    let ActionStatement { sql, table } = action.0(caller, &mut parameters)?;
+    let ActionStatement { sql, target_table } = action.0(caller, &mut parameters)?;
     parameters.reject_remaining()?;
     let result = caller.execute(sql.clone(), vec![], ExecutionOptions::default()).await?;
     let catalog = caller.database.catalog();
-    let fragments =
-        table.and_then(|table| catalog.tables.get(&table.id)).map(|table| number_fragments(&catalog, table));
+    let fragments = target_table
+        .and_then(|target_table| catalog.tables.get(&target_table.id))
+        .map(|target_table| number_fragments(&catalog, target_table));
     Ok(Json(Done { success: true, statement: sql, data: result.data, fragments }).into_response())
 }
 
@@ -95,9 +96,10 @@ fn check_hot_partitions<'a>(
     caller: &'a Caller<'a>,
     parameters: &mut Parameters,
 ) -> Result<ActionStatement<'a>, HttpError> {
-    let table = parameters.optional::<String>("table")?.map(|name| caller.table(Some(&name))).transpose()?;
-    let of = table.map(|table| format!(" OF {}", quoted(&table.name))).unwrap_or_default();
-    Ok(ActionStatement { sql: format!("SPLIT HOT FRAGMENTS{of}"), table })
+    let target_table = parameters.optional::<String>("table")?.map(|name| caller.table(Some(&name))).transpose()?;
+    let of_clause =
+        target_table.map(|target_table| format!(" OF {}", quote_identifier(&target_table.name))).unwrap_or_default();
+    Ok(ActionStatement { sql: format!("SPLIT HOT FRAGMENTS{of_clause}"), target_table })
 }
 
 /// Resets the operation and hot key counters. Runs `RESET FRAGMENT STATISTICS`.
@@ -108,7 +110,7 @@ fn check_hot_partitions<'a>(
     security((), ("basic" = []), ("bearer" = [])),
 )]
 fn reset_metrics<'a>(_: &'a Caller<'a>, _: &mut Parameters) -> Result<ActionStatement<'a>, HttpError> {
-    Ok(ActionStatement { sql: "RESET FRAGMENT STATISTICS".to_owned(), table: None })
+    Ok(ActionStatement { sql: "RESET FRAGMENT STATISTICS".to_owned(), target_table: None })
 }
 
 /// Spreads the rows of one partition key over several fragments. Runs `ALTER TABLE … SALT KEY`.
@@ -124,12 +126,12 @@ fn reset_metrics<'a>(_: &'a Caller<'a>, _: &mut Parameters) -> Result<ActionStat
     security((), ("basic" = []), ("bearer" = [])),
 )]
 fn mark_hot_key<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<ActionStatement<'a>, HttpError> {
-    let table = table(caller, parameters)?;
-    let key = tuple(parameters.all("key"))?.ok_or_else(|| missing("key"))?;
+    let table = target_table(caller, parameters)?;
+    let key = sql_tuple(parameters.take_all("key"))?.ok_or_else(|| missing_parameter("key"))?;
     let buckets: u32 = parameters.required("buckets")?;
     Ok(ActionStatement {
-        sql: format!("ALTER TABLE {} SALT KEY {key} INTO {buckets} BUCKETS", quoted(&table.name)),
-        table: Some(table),
+        sql: format!("ALTER TABLE {} SALT KEY {key} INTO {buckets} BUCKETS", quote_identifier(&table.name)),
+        target_table: Some(table),
     })
 }
 
@@ -146,10 +148,13 @@ fn mark_hot_key<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Resu
     security((), ("basic" = []), ("bearer" = [])),
 )]
 fn split_partition<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<ActionStatement<'a>, HttpError> {
-    let table = table(caller, parameters)?;
-    let fragment = fragment(table, parameters.required("pid")?)?;
-    let at = tuple(parameters.all("split_key"))?.map(|key| format!(" AT {key}")).unwrap_or_default();
-    Ok(ActionStatement { sql: format!("SPLIT FRAGMENT {fragment} OF {}{at}", quoted(&table.name)), table: Some(table) })
+    let table = target_table(caller, parameters)?;
+    let fragment = quoted_fragment_name(table, parameters.required("pid")?)?;
+    let at_clause = sql_tuple(parameters.take_all("split_key"))?.map(|key| format!(" AT {key}")).unwrap_or_default();
+    Ok(ActionStatement {
+        sql: format!("SPLIT FRAGMENT {fragment} OF {}{at_clause}", quote_identifier(&table.name)),
+        target_table: Some(table),
+    })
 }
 
 /// Merges two fragments into one. Runs `MERGE FRAGMENTS`.
@@ -165,11 +170,14 @@ fn split_partition<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> R
     security((), ("basic" = []), ("bearer" = [])),
 )]
 fn merge_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<ActionStatement<'a>, HttpError> {
-    let table = table(caller, parameters)?;
-    let (one, other) = (fragment(table, parameters.required("pid1")?)?, fragment(table, parameters.required("pid2")?)?);
+    let table = target_table(caller, parameters)?;
+    let (first, second) = (
+        quoted_fragment_name(table, parameters.required("pid1")?)?,
+        quoted_fragment_name(table, parameters.required("pid2")?)?,
+    );
     Ok(ActionStatement {
-        sql: format!("MERGE FRAGMENTS {one}, {other} OF {}", quoted(&table.name)),
-        table: Some(table),
+        sql: format!("MERGE FRAGMENTS {first}, {second} OF {}", quote_identifier(&table.name)),
+        target_table: Some(table),
     })
 }
 
@@ -182,25 +190,25 @@ fn merge_partitions<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> 
     security((), ("basic" = []), ("bearer" = [])),
 )]
 fn rebalance<'a>(_: &'a Caller<'a>, parameters: &mut Parameters) -> Result<ActionStatement<'a>, HttpError> {
-    let waits = parameters.optional("wait")?.unwrap_or(true);
+    let wait = parameters.optional("wait")?.unwrap_or(true);
     Ok(ActionStatement {
-        sql: if waits { "REBALANCE" } else { "REBALANCE WITH (wait = false)" }.to_owned(),
-        table: None,
+        sql: if wait { "REBALANCE" } else { "REBALANCE WITH (wait = false)" }.to_owned(),
+        target_table: None,
     })
 }
 
-fn table<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<&'a Table, HttpError> {
+fn target_table<'a>(caller: &'a Caller<'a>, parameters: &mut Parameters) -> Result<&'a Table, HttpError> {
     caller.table(parameters.optional::<String>("table")?.as_deref())
 }
 
 /// Looks up a fragment by position or name, and returns its quoted SQL name.
-fn fragment(table: &Table, pid: String) -> Result<String, HttpError> {
+fn quoted_fragment_name(table: &Table, pid: String) -> Result<String, HttpError> {
     let fragments = sorted_fragments(table);
     let found = match pid.parse::<usize>() {
-        Ok(at) => fragments.get(at),
+        Ok(position) => fragments.get(position),
         Err(_) => fragments.iter().find(|fragment| fragment.name == pid),
     };
-    found.map(|fragment| quoted(&fragment.name)).ok_or_else(|| {
+    found.map(|fragment| quote_identifier(&fragment.name)).ok_or_else(|| {
         let error = Error::new(ErrorKind::UndefinedObject, format!("table \"{}\" has no fragment {pid}", table.name));
         HttpError::with_status(
             StatusCode::NOT_FOUND,
@@ -210,18 +218,18 @@ fn fragment(table: &Table, pid: String) -> Result<String, HttpError> {
 }
 
 /// Formats `values` as a tuple of SQL string literals. Returns `None` if there are no values.
-fn tuple(values: Vec<String>) -> Result<Option<String>> {
+fn sql_tuple(values: Vec<String>) -> Result<Option<String>> {
     let literal = |value: &String| Ok(format!("'{}'", text::check_text(value)?.replace('\'', "''")));
     let literals = values.iter().map(literal).collect::<Result<Vec<_>>>()?;
     Ok((!literals.is_empty()).then(|| format!("({})", literals.join(", "))))
 }
 
 fn number_fragments(catalog: &Catalog, table: &Table) -> Vec<Numbered> {
-    let one = |(pid, fragment): (usize, &Fragment)| {
+    let describe = |(pid, fragment): (usize, &Fragment)| {
         let sites = fragment.replicas.iter().map(|site| catalog.site_name(*site)).collect();
         Numbered { pid, name: fragment.name.clone(), sites }
     };
-    sorted_fragments(table).into_iter().enumerate().map(one).collect()
+    sorted_fragments(table).into_iter().enumerate().map(describe).collect()
 }
 
 /// Sorts a table's fragments so that the two halves of a split fragment take its position. List, default and bucket

@@ -92,9 +92,9 @@ impl Authenticator {
             },
             Some(value) => {
                 if let Some(token) = credentials_for_scheme("bearer", value.as_bytes()) {
-                    return bearer(database, token);
+                    return authenticate_bearer(database, token);
                 }
-                let (user, password) = basic(value.as_bytes())
+                let (user, password) = parse_basic_credentials(value.as_bytes())
                     .ok_or_else(|| Error::new(ErrorKind::InvalidAuthorization, "malformed Authorization header"))?;
                 match self.authenticate_basic(database, client, headers, uri, &user, password).await? {
                     Some(method) => Ok(Login { user, method }),
@@ -117,30 +117,30 @@ impl Authenticator {
         user: &str,
         password: String,
     ) -> Result<Option<AuthMethod>> {
-        let text = match database.credentials(user) {
+        let stored_verifier = match database.credentials(user) {
             Some(Credentials::NoPassword) => return Ok(is_local(client, headers, uri).then_some(AuthMethod::Address)),
-            Some(Credentials::Scram(text)) => Some(text),
+            Some(Credentials::Scram(stored_verifier)) => Some(stored_verifier),
             None => None,
         };
         let digest = sign(&self.secret, password.as_bytes());
-        if let Some(text) = &text
-            && self.login_cache.lock().get(user).is_some_and(|(v, d)| v == text && *d == digest)
+        if let Some(stored_verifier) = &stored_verifier
+            && self.login_cache.lock().get(user).is_some_and(|(v, d)| v == stored_verifier && *d == digest)
         {
-            return Ok(Some(AuthMethod::Password { verifier: text.clone() }));
+            return Ok(Some(AuthMethod::Password { verifier: stored_verifier.clone() }));
         }
         // Check a password even for an unknown user, so that timing does not reveal which users exist.
-        let verifier = text.as_deref().and_then(Verifier::parse);
-        let is_correct = self.check(verifier, password, user).await?;
-        let Some(text) = text.filter(|_| is_correct) else { return Ok(None) };
+        let verifier = stored_verifier.as_deref().and_then(Verifier::parse);
+        let is_correct = self.verify_password(verifier, password, user).await?;
+        let Some(stored_verifier) = stored_verifier.filter(|_| is_correct) else { return Ok(None) };
         let mut cache = self.login_cache.lock();
         if cache.len() >= MAX_CACHED_LOGINS {
             cache.clear();
         }
-        cache.insert(user.to_string(), (text.clone(), digest));
-        Ok(Some(AuthMethod::Password { verifier: text }))
+        cache.insert(user.to_string(), (stored_verifier.clone(), digest));
+        Ok(Some(AuthMethod::Password { verifier: stored_verifier }))
     }
 
-    async fn check(&self, verifier: Option<Verifier>, password: String, user: &str) -> Result<bool> {
+    async fn verify_password(&self, verifier: Option<Verifier>, password: String, user: &str) -> Result<bool> {
         let closed = |_| Error::new(ErrorKind::AdminShutdown, "the server is shutting down");
         let permit = self.check_permits.clone().acquire_owned().await.map_err(closed)?;
         let mock = crate::wire::mock_verifier(&self.secret, user);
@@ -154,7 +154,7 @@ impl Authenticator {
 }
 
 /// Validates a bearer token and returns the login of its user.
-fn bearer(database: &dyn Database, token: &str) -> Result<Login> {
+fn authenticate_bearer(database: &dyn Database, token: &str) -> Result<Login> {
     let invalid_token = || {
         Error::new(ErrorKind::InvalidAuthorization, "token is invalid or has expired")
             .hint("Request a new token from POST /tokens with the user's name and password.")
@@ -178,7 +178,7 @@ fn credentials_for_scheme<'a>(name: &str, value: &'a [u8]) -> Option<&'a str> {
     scheme.eq_ignore_ascii_case(name).then(|| credentials.trim())
 }
 
-fn basic(value: &[u8]) -> Option<(String, String)> {
+fn parse_basic_credentials(value: &[u8]) -> Option<(String, String)> {
     let decoded = String::from_utf8(BASE64.decode(credentials_for_scheme("basic", value)?).ok()?).ok()?;
     let (user, password) = decoded.split_once(':')?;
     Some((user.to_string(), password.to_string()))
@@ -222,9 +222,9 @@ mod tests {
 
     #[test]
     fn parses_basic_credentials() {
-        assert_eq!(basic(b"Basic YTpiOmM="), Some(("a".into(), "b:c".into())));
+        assert_eq!(parse_basic_credentials(b"Basic YTpiOmM="), Some(("a".into(), "b:c".into())));
         for bad in [&b"Basic"[..], b"Bearer x", b"Basic !!!", b"Basic YQ==", b"\xff"] {
-            assert_eq!(basic(bad), None);
+            assert_eq!(parse_basic_credentials(bad), None);
         }
     }
 }

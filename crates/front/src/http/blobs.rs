@@ -38,7 +38,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 static UPLOAD_PERMITS: Semaphore = Semaphore::const_new(32);
 
 /// Maximum length of a media type, in bytes.
-const MAX_MEDIA_TYPE: usize = 255;
+const MAX_MEDIA_TYPE_BYTES: usize = 255;
 
 /// A stored blob.
 #[derive(Serialize, ToSchema)]
@@ -70,46 +70,51 @@ pub(super) async fn add(
         check_origin(request.headers())?;
     }
     let media_type = media_type(request.headers())?;
-    if body::announced_length(&request) > MAX_BLOB_BYTES {
+    if body::content_length(&request) > MAX_BLOB_BYTES {
         return Err(HttpError::with_status(StatusCode::PAYLOAD_TOO_LARGE, too_large()));
     }
     let _permit = UPLOAD_PERMITS.acquire().await.map_err(|_| Error::internal("blob upload semaphore is closed"))?;
     let site = database.catalog().object_store().cloned();
     let store = database.objects(ObjectStoreRef::Site(site.as_ref()))?;
-    let object = random_name()?;
+    let object = random_object_name()?;
     let (chunks, digest) = hash_body(request.into_body().into_data_stream());
     store.write(&object, chunks).await?;
     let (id, bytes) = digest.await.map_err(|_| Error::internal("blob upload finished without a digest"))?;
     let blob = Blob { id, bytes, media_type, object, site: site.as_ref().map(|site| site.name.clone()) };
     let startup = queries.startup(user, Some(BOOTSTRAP_ROLE.to_owned()));
     // Run in a separate task, so that a client disconnect cannot interrupt the row write or the cleanup.
-    let written = tokio::spawn(async move {
-        let written = write(&*database, startup, &blob, site.as_ref()).await;
+    let insert_result = tokio::spawn(async move {
+        let insert_result = insert_blob_row(&*database, startup, &blob, site.as_ref()).await;
         // If the commit outcome is unknown, keep the object. The sweeper removes it later if no row refers to it.
-        let unknown = written.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate);
-        if !matches!(written, Ok(None)) && !unknown {
+        let is_outcome_unknown = insert_result.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate);
+        if !matches!(insert_result, Ok(None)) && !is_outcome_unknown {
             let _ = store.remove(&blob.object).await;
         }
-        written.map(|existing| existing.unwrap_or(blob))
+        insert_result.map(|existing| existing.unwrap_or(blob))
     });
     let Blob { id, bytes, media_type, .. } =
-        written.await.map_err(|e| Error::internal(format!("could not store blob: {e}")))??;
+        insert_result.await.map_err(|e| Error::internal(format!("could not store blob: {e}")))??;
     let location = [(header::LOCATION, format!("/blobs/{id}"))];
     Ok((StatusCode::CREATED, location, Json(BlobAnswer { id, bytes, media_type })).into_response())
 }
 
 /// Inserts the row for a blob whose bytes are already stored. If a blob with the same ID exists, returns that blob
 /// instead. If the existing blob's bytes have been lost, replaces its row.
-async fn write(database: &dyn Database, startup: Startup, blob: &Blob, site: Option<&Site>) -> Result<Option<Blob>> {
+async fn insert_blob_row(
+    database: &dyn Database,
+    startup: Startup,
+    blob: &Blob,
+    site: Option<&Site>,
+) -> Result<Option<Blob>> {
     let mut session = database.connect(startup).await?;
-    let mut written = session.add_blob(blob, site, None).await;
-    if let Ok(Some(existing)) = &written
+    let mut insert_result = session.add_blob(blob, site, None).await;
+    if let Ok(Some(existing)) = &insert_result
         && is_lost(database, existing).await
     {
-        written = session.add_blob(blob, site, Some(existing)).await;
+        insert_result = session.add_blob(blob, site, Some(existing)).await;
     }
-    let ended = session.sync(written.is_err()).await;
-    written.and_then(|existing| ended.map(|()| existing))
+    let sync_result = session.sync(insert_result.is_err()).await;
+    insert_result.and_then(|existing| sync_result.map(|()| existing))
 }
 
 async fn is_lost(database: &dyn Database, blob: &Blob) -> bool {
@@ -154,9 +159,9 @@ pub(super) async fn find(
     found
 }
 
-pub(super) fn check_privileges(catalog: &Catalog, user: &str, wanted: Privileges) -> Result<()> {
+pub(super) fn check_privileges(catalog: &Catalog, user: &str, required: Privileges) -> Result<()> {
     let is_allowed = match catalog.table(BLOBS_TABLE) {
-        Some(table) => catalog.privileges_of(user, Securable::Relation(table.id)).contains(wanted),
+        Some(table) => catalog.privileges_of(user, Securable::Relation(table.id)).contains(required),
         None => catalog.is_superuser(user),
     };
     if is_allowed {
@@ -196,7 +201,7 @@ fn media_type(headers: &HeaderMap) -> Result<String> {
     }
     let (kind, rest) = content_type.split_once('/').unwrap_or_default();
     let is_word = |text: &str| !text.is_empty() && !text.contains([',', '/', ' ', ';']);
-    if content_type.len() > MAX_MEDIA_TYPE
+    if content_type.len() > MAX_MEDIA_TYPE_BYTES
         || !is_word(kind)
         || !is_word(rest.split(';').next().unwrap_or_default().trim())
     {
@@ -205,7 +210,7 @@ fn media_type(headers: &HeaderMap) -> Result<String> {
     Ok(content_type.to_owned())
 }
 
-fn random_name() -> Result<String> {
+fn random_object_name() -> Result<String> {
     let mut bytes = [0; 16];
     SystemRandom::new().fill(&mut bytes).map_err(|_| Error::internal("could not generate random bytes"))?;
     Ok(hexadecimal(&bytes))
@@ -261,9 +266,9 @@ pub(super) async fn respond(
     cache_control: &'static str,
 ) -> Result<Response, HttpError> {
     let tag = format!("\"{}\"", blob.id);
-    let names = |name| {
-        let content_type = headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok())?;
-        Some(content_type.split(',').any(|one| one.trim().trim_start_matches("W/") == tag || one.trim() == "*"))
+    let matches_etag = |name| {
+        let header_value = headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok())?;
+        Some(header_value.split(',').any(|etag| etag.trim().trim_start_matches("W/") == tag || etag.trim() == "*"))
     };
     let mut response = Response::builder()
         .header(header::ETAG, &tag)
@@ -276,14 +281,14 @@ pub(super) async fn respond(
             "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:",
         )
         .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
-    let finished =
+    let to_result =
         |built: Result<Response, axum::http::Error>| built.map_err(|e| Error::internal(e.to_string()).into());
-    if names(header::IF_NONE_MATCH) == Some(true) {
-        return finished(response.status(StatusCode::NOT_MODIFIED).body(Body::empty()));
+    if matches_etag(header::IF_NONE_MATCH) == Some(true) {
+        return to_result(response.status(StatusCode::NOT_MODIFIED).body(Body::empty()));
     }
-    let wanted = headers.get(header::RANGE).filter(|_| names(header::IF_RANGE) != Some(false));
-    let wanted = wanted.and_then(|value| parse_range(value.to_str().ok()?, blob.bytes));
-    let range = match wanted {
+    let requested_range = headers.get(header::RANGE).filter(|_| matches_etag(header::IF_RANGE) != Some(false));
+    let requested_range = requested_range.and_then(|value| parse_range(value.to_str().ok()?, blob.bytes));
+    let range = match requested_range {
         Some(Some(range)) => {
             let content_range = format!("bytes {}-{}/{}", range.start, range.end - 1, blob.bytes);
             response = response.status(StatusCode::PARTIAL_CONTENT).header(header::CONTENT_RANGE, content_range);
@@ -293,23 +298,23 @@ pub(super) async fn respond(
             let content_range = format!("bytes */{}", blob.bytes);
             let response =
                 response.status(StatusCode::RANGE_NOT_SATISFIABLE).header(header::CONTENT_RANGE, content_range);
-            return finished(response.body(Body::empty()));
+            return to_result(response.body(Body::empty()));
         }
         None => 0..blob.bytes,
     };
     response = response.header(header::CONTENT_LENGTH, range.end - range.start);
     if *method == Method::HEAD {
-        return finished(response.body(Body::empty()));
+        return to_result(response.body(Body::empty()));
     }
     let bytes = database.objects(ObjectStoreRef::Blob(blob))?.read(&blob.object, range).await?;
     let bytes = bytes.inspect_err(|error| tracing::warn!(%error, "could not finish reading blob"));
-    finished(response.body(Body::from_stream(bytes)))
+    to_result(response.body(Body::from_stream(bytes)))
 }
 
 /// Parses a `Range` header for a blob of `bytes` bytes. Returns `None` if the header has several ranges or is
 /// malformed, in which case the whole blob is sent. Returns `Some(None)` if the range is unsatisfiable.
-fn parse_range(wanted: &str, bytes: u64) -> Option<Option<Range<u64>>> {
-    let (from, to) = wanted.trim().strip_prefix("bytes=")?.split_once('-')?;
+fn parse_range(range_header: &str, bytes: u64) -> Option<Option<Range<u64>>> {
+    let (from, to) = range_header.trim().strip_prefix("bytes=")?.split_once('-')?;
     let number = |text: &str| text.trim().parse::<u64>().ok();
     let range = match (from.trim(), to.trim()) {
         ("", last) => bytes.saturating_sub(number(last)?)..bytes,
@@ -346,16 +351,16 @@ mod tests {
 
     #[test]
     fn validates_media_type() {
-        let of = |content_type: &'static str| {
+        let parse = |content_type: &'static str| {
             let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(content_type))].into_iter().collect();
             media_type(&headers).map_err(|e| e.kind())
         };
-        assert_eq!(of("image/png").as_deref(), Ok("image/png"));
-        assert_eq!(of("application/x-www-form-urlencoded").as_deref(), Ok("application/octet-stream"));
-        assert_eq!(of("multipart/form-data; boundary=x"), Err(ErrorKind::NotSupported));
-        assert_eq!(of("text/plain; charset=utf-8").as_deref(), Ok("text/plain; charset=utf-8"));
+        assert_eq!(parse("image/png").as_deref(), Ok("image/png"));
+        assert_eq!(parse("application/x-www-form-urlencoded").as_deref(), Ok("application/octet-stream"));
+        assert_eq!(parse("multipart/form-data; boundary=x"), Err(ErrorKind::NotSupported));
+        assert_eq!(parse("text/plain; charset=utf-8").as_deref(), Ok("text/plain; charset=utf-8"));
         for wrong in ["png", "/", "image/", "image/png, text/html"] {
-            assert_eq!(of(wrong), Err(ErrorKind::InvalidText), "{wrong}");
+            assert_eq!(parse(wrong), Err(ErrorKind::InvalidText), "{wrong}");
         }
     }
 }

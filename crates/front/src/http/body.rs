@@ -19,7 +19,7 @@ pub(super) struct MaxBytes(pub(super) usize);
 
 /// Returns the request's `Content-Length`, or 0 if it has none. Check it before reading the body, because the first
 /// read sends `100 Continue` to a client that is waiting for it.
-pub(super) fn announced_length(request: &Request) -> u64 {
+pub(super) fn content_length(request: &Request) -> u64 {
     request.body().size_hint().lower()
 }
 
@@ -29,7 +29,7 @@ pub(super) async fn required<T: DeserializeOwned>(request: Request) -> Result<T,
     // response that arrives before the body has been read.
     if request.headers().contains_key(header::EXPECT)
         && let Some(&MaxBytes(limit)) = request.extensions().get::<MaxBytes>()
-        && announced_length(&request) > limit as u64
+        && content_length(&request) > limit as u64
     {
         let error =
             Error::new(ErrorKind::ProtocolViolation, format!("request body exceeds the limit of {limit} bytes"));

@@ -36,13 +36,13 @@ pub(super) async fn call(
     path: &[&str],
     request: Request,
 ) -> Response {
-    let found = match path {
+    let built_in_route = match path {
         ["data", rest @ ..] => data::Target::from_path(rest, request.uri().path()).map(BuiltInRoute::Data),
         ["cluster", "actions", name] => actions::Action::from_name(name).map(BuiltInRoute::Action),
         _ => None,
     };
-    let Some(found) = found else { return not_found(request.uri().clone()).await.into_response() };
-    let route = match &found {
+    let Some(built_in_route) = built_in_route else { return not_found(request.uri().clone()).await.into_response() };
+    let route = match &built_in_route {
         BuiltInRoute::Data(target) => target.route().to_owned(),
         BuiltInRoute::Action(_) => format!("/{}", path.join("/")),
     };
@@ -50,7 +50,7 @@ pub(super) async fn call(
         cors::reject(&request)?;
         let user = endpoints.queries.authenticator.user(database, client, request.headers(), request.uri()).await?;
         let caller = Caller { queries: &endpoints.queries, database, catalog: database.catalog(), user };
-        match found {
+        match built_in_route {
             BuiltInRoute::Data(target) => data::call(&caller, target, request).await,
             BuiltInRoute::Action(action) => actions::call(&caller, action, request).await,
         }
@@ -74,10 +74,10 @@ impl Caller<'_> {
     /// # Errors
     /// 404 if the table does not exist.
     pub(super) fn table(&self, name: Option<&str>) -> Result<&Table, HttpError> {
-        let wanted = name.unwrap_or(DEFAULT_TABLE);
-        let table = self.catalog.table(wanted).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA));
+        let table_name = name.unwrap_or(DEFAULT_TABLE);
+        let table = self.catalog.table(table_name).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA));
         table.map(|table| &**table).ok_or_else(|| {
-            let error = Error::new(ErrorKind::UndefinedTable, format!("table \"{wanted}\" does not exist"));
+            let error = Error::new(ErrorKind::UndefinedTable, format!("table \"{table_name}\" does not exist"));
             HttpError::with_status(
                 StatusCode::NOT_FOUND,
                 if name.is_none() { error.hint("Specify a table with the \"table\" parameter.") } else { error },
@@ -93,11 +93,11 @@ impl Caller<'_> {
         &self,
         sql: String,
         params: Vec<RawParam>,
-        terms: ExecutionOptions,
+        options: ExecutionOptions,
     ) -> Result<QueryAnswer> {
         let (startup, step) =
             (self.queries.startup(self.user.clone(), None), SqlStep { sql, declared: vec![], params });
-        self.queries.clone().execute(self.database, startup, vec![step], terms).await.map_err(Error::without_position)
+        self.queries.clone().execute(self.database, startup, vec![step], options).await.map_err(Error::without_position)
     }
 }
 
@@ -121,8 +121,8 @@ impl Parameters {
     }
 
     /// Removes and returns all values of a parameter, in request order.
-    pub(super) fn all(&mut self, name: &str) -> Vec<String> {
-        self.0.extract_if(.., |(known, _)| known == name).map(|(_, value)| value).collect()
+    pub(super) fn take_all(&mut self, name: &str) -> Vec<String> {
+        self.0.extract_if(.., |(key, _)| key == name).map(|(_, value)| value).collect()
     }
 
     /// Removes and parses a parameter, if present.
@@ -130,10 +130,12 @@ impl Parameters {
     /// # Errors
     /// 22023 if it is repeated or is not a valid `T`.
     pub(super) fn optional<T: FromStr>(&mut self, name: &str) -> Result<Option<T>> {
-        match self.all(name).as_slice() {
+        match self.take_all(name).as_slice() {
             [] => Ok(None),
-            [one] => one.parse().map(Some).map_err(|_| invalid(format!("invalid value for \"{name}\": \"{one}\""))),
-            _ => Err(invalid(format!("parameter \"{name}\" specified more than once"))),
+            [one] => {
+                one.parse().map(Some).map_err(|_| invalid_parameter(format!("invalid value for \"{name}\": \"{one}\"")))
+            }
+            _ => Err(invalid_parameter(format!("parameter \"{name}\" specified more than once"))),
         }
     }
 
@@ -142,11 +144,11 @@ impl Parameters {
     /// # Errors
     /// 42P02 if it is missing. See also [`Parameters::optional`].
     pub(super) fn required<T: FromStr>(&mut self, name: &str) -> Result<T> {
-        self.optional(name)?.ok_or_else(|| missing(name))
+        self.optional(name)?.ok_or_else(|| missing_parameter(name))
     }
 
     /// Returns the remaining parameters.
-    pub(super) fn rest(self) -> Vec<(String, String)> {
+    pub(super) fn into_remaining(self) -> Vec<(String, String)> {
         self.0
     }
 
@@ -161,16 +163,16 @@ impl Parameters {
     }
 }
 
-pub(super) fn invalid(message: String) -> Error {
+pub(super) fn invalid_parameter(message: String) -> Error {
     Error::new(ErrorKind::InvalidParameterValue, message)
 }
 
-pub(super) fn missing(name: &str) -> Error {
+pub(super) fn missing_parameter(name: &str) -> Error {
     Error::new(ErrorKind::UndefinedParameter, format!("missing required parameter \"{name}\""))
 }
 
 /// Quotes an SQL identifier.
-pub(super) fn quoted(name: &str) -> String {
+pub(super) fn quote_identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 

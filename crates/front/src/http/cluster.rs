@@ -28,7 +28,7 @@ const MAX_EXPORTED_NODES: usize = 1000;
 
 /// State of the election handler.
 pub(super) struct ElectionHandlerState {
-    pub(super) guard: Arc<Authenticator>,
+    pub(super) authenticator: Arc<Authenticator>,
     pub(super) database_name: String,
     pub(super) process: Arc<dyn Process>,
 }
@@ -41,7 +41,7 @@ impl ElectionHandlerState {
         headers: &HeaderMap,
         uri: &Uri,
     ) -> Result<()> {
-        let user = self.guard.user(database, client, headers, uri).await?;
+        let user = self.authenticator.user(database, client, headers, uri).await?;
         let startup = Startup { user, database: self.database_name.clone(), ..Startup::default() };
         let settings = database.connect(startup).await?.reported_settings();
         if settings.iter().any(|(name, value)| name == "is_superuser" && value == "on") {
@@ -192,17 +192,17 @@ pub(super) async fn node_metrics(
     Path(name): Path<String>,
 ) -> Result<Json<Metrics>, HttpError> {
     let mut nodes = process.nodes();
-    if let Some(at) = nodes.iter().position(|node| node.node.to_string() == name) {
-        return Ok(Json(Metrics::Node(nodes.swap_remove(at))));
+    if let Some(position) = nodes.iter().position(|node| node.node.to_string() == name) {
+        return Ok(Json(Metrics::Node(nodes.swap_remove(position))));
     }
     let groups = process.groups().await;
     if let Some(member) = MemberMetrics::for_site(&name, &groups) {
         return Ok(Json(Metrics::Member(member)));
     }
-    let known: Vec<String> = nodes.iter().take(MAX_EXPORTED_NODES).map(|node| node.node.to_string()).collect();
-    let mut hint = match known.is_empty() {
+    let node_ids: Vec<String> = nodes.iter().take(MAX_EXPORTED_NODES).map(|node| node.node.to_string()).collect();
+    let mut hint = match node_ids.is_empty() {
         true => "This is a standalone server. Its metrics are at /metrics.".to_owned(),
-        false => format!("The nodes of this cluster are {}.", known.join(", ")),
+        false => format!("The nodes of this cluster are {}.", node_ids.join(", ")),
     };
     let members: BTreeSet<&str> = groups.iter().flat_map(|group| &group.members).map(|m| m.name.as_str()).collect();
     if !members.is_empty() {

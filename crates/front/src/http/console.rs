@@ -41,7 +41,9 @@ const CONSOLE_CSP: &str = "default-src 'none'; script-src 'self'; style-src 'sel
 /// Serves a console file.
 pub(super) async fn file(uri: Uri) -> Result<Response, HttpError> {
     let name = uri.path().strip_prefix("/console/").filter(|name| !name.is_empty()).unwrap_or("index.html");
-    let Some((_, text)) = FILES.iter().find(|(known, _)| *known == name) else { return Err(not_found(uri).await) };
+    let Some((_, text)) = FILES.iter().find(|(file_name, _)| *file_name == name) else {
+        return Err(not_found(uri).await);
+    };
     let media_type = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",

@@ -11,7 +11,7 @@ type Gauge = (&'static str, &'static str, fn(&ConsumerMetrics) -> Option<f64>);
 
 const GAUGES: [Gauge; 3] = [
     ("atoll_consumer_waiting_events", "Estimated number of pending events for a consumer", |consumer| {
-        consumer.waiting.map(|events| events as f64)
+        consumer.pending.map(|events| events as f64)
     }),
     ("atoll_consumer_lag_seconds", "Age of the oldest pending event for a consumer", |consumer| consumer.lag_seconds),
     ("atoll_consumer_failing", "1 while a consumer cannot make progress", |consumer| {
@@ -37,7 +37,7 @@ pub(super) fn write_metrics(consumers: &[ConsumerMetrics], out: &mut String) {
     }
     let _ = writeln!(out, "# HELP {EVENTS} Events that a consumer has processed or rejected\n# TYPE {EVENTS} counter");
     for consumer in consumers {
-        for (outcome, count) in [("done", consumer.done), ("rejected", consumer.rejected)] {
+        for (outcome, count) in [("done", consumer.processed), ("rejected", consumer.dead_lettered)] {
             let _ = writeln!(out, "{EVENTS}{{consumer=\"{}\",outcome=\"{outcome}\"}} {count}", label(consumer));
         }
     }

@@ -81,7 +81,7 @@ pub(super) fn allow(router: Router, origins: &[CorsOrigin]) -> Router {
         return router;
     }
     let origins = AllowedOrigins(Arc::from(origins));
-    let router = router.layer(from_fn_with_state(origins.clone(), mark));
+    let router = router.layer(from_fn_with_state(origins.clone(), mark_allowed_origin));
     // Credentials mode stays off, so a page cannot read responses with a login that the browser has cached.
     let layer = CorsLayer::new()
         .allow_origin(AllowOrigin::predicate(move |origin, _| origins.contains(origin)))
@@ -90,7 +90,7 @@ pub(super) fn allow(router: Router, origins: &[CorsOrigin]) -> Router {
         .allow_headers(AllowHeaders::mirror_request())
         .expose_headers([
             session_context::SESSION_HEADER,
-            HeaderName::from_static(idempotency::REPLAYED),
+            HeaderName::from_static(idempotency::REPLAYED_HEADER),
             header::ACCEPT_RANGES,
             header::ALLOW,
             header::CONTENT_RANGE,
@@ -102,7 +102,7 @@ pub(super) fn allow(router: Router, origins: &[CorsOrigin]) -> Router {
     router.layer(layer)
 }
 
-async fn mark(State(origins): State<AllowedOrigins>, mut request: Request, next: Next) -> Response {
+async fn mark_allowed_origin(State(origins): State<AllowedOrigins>, mut request: Request, next: Next) -> Response {
     if request.headers().get(header::ORIGIN).is_some_and(|origin| origins.contains(origin)) {
         request.extensions_mut().insert(FromAllowedOrigin);
     }

@@ -12,7 +12,7 @@ use super::query::{ExecutionOptions, QueryAnswer, QueryRunner, SqlStep};
 use super::request_metrics::Route;
 use super::session_context::SessionContext;
 use super::{HttpError, body, not_found};
-use crate::access::Access;
+use crate::access::DatabaseAccess;
 use crate::client::Client;
 use atoll_model::{
     Catalog, Endpoint, EndpointDefinition, Error, ErrorKind, Method, Privileges, Returns, Securable, SqlType,
@@ -33,7 +33,7 @@ use std::time::Instant;
 /// State shared by the endpoint handlers.
 pub(super) struct Endpoints {
     pub(super) queries: Arc<QueryRunner>,
-    pub(super) access: Access,
+    pub(super) access: DatabaseAccess,
     /// The OpenAPI document for the built-in routes.
     pub(super) openapi: utoipa::openapi::OpenApi,
 }
@@ -44,19 +44,19 @@ pub(super) async fn call(
     Extension(client): Extension<Client>,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let database = endpoints.access.open().await?;
+    let database = endpoints.access.wait_for_database().await?;
     let catalog = database.catalog();
     let uri = request.uri().clone();
     let path = path_segments(&uri)?;
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
-    let found = catalog.endpoints_at(&path);
-    if found.is_empty() {
+    let candidates = catalog.endpoints_at(&path);
+    if candidates.is_empty() {
         return Ok(Box::pin(built_in::call(&endpoints, &*database, client, &path, request)).await);
     }
     // Treat HEAD as GET. The HTTP server omits the body.
     let method = if request.method() == HttpMethod::HEAD { &HttpMethod::GET } else { request.method() };
-    let Some(endpoint) = found.iter().find(|endpoint| endpoint.definition.method.name() == method.as_str()) else {
-        let methods: Vec<&str> = found.iter().map(|endpoint| endpoint.definition.method.name()).collect();
+    let Some(endpoint) = candidates.iter().find(|endpoint| endpoint.definition.method.name() == method.as_str()) else {
+        let methods: Vec<&str> = candidates.iter().map(|endpoint| endpoint.definition.method.name()).collect();
         return Ok(not_allowed(method, &uri, &methods.join(", ")));
     };
     let route = Route(endpoint.definition.path.clone());
@@ -90,7 +90,7 @@ async fn run_endpoint(
             .into());
     }
     let key = request.headers().get(idempotency::HEADER).filter(|_| endpoint.definition.method != Method::Get).cloned();
-    let wanted = (request.method().clone(), request.headers().clone());
+    let method_and_headers = (request.method().clone(), request.headers().clone());
     let arguments = Arguments::read(&endpoint.definition, path, request).await?;
     let idempotency = key.map(|key| {
         let body = arguments.body.as_ref().map_or("", |body| body.get());
@@ -103,13 +103,13 @@ async fn run_endpoint(
         params: statement.parameters.iter().map(|name| arguments.value(name)).collect(),
     });
     let startup = endpoints.queries.startup(user.clone(), Some(catalog.owner_of(endpoint.id).to_owned()));
-    let terms = ExecutionOptions {
+    let options = ExecutionOptions {
         returns: Some(endpoint.definition.returns),
         idempotency,
         wants_timestamp: false,
         session_context: session_context.clone(),
     };
-    let result = endpoints.queries.clone().execute(database, startup, steps.collect(), terms).await?;
+    let result = endpoints.queries.clone().execute(database, startup, steps.collect(), options).await?;
     if endpoint.definition.returns == Returns::Blob {
         // The statement can return any blob ID, so check that the endpoint's owner may read blobs.
         blobs::check_privileges(catalog, catalog.owner_of(endpoint.id), Privileges::SELECT)?;
@@ -117,11 +117,11 @@ async fn run_endpoint(
         let blob = blobs::find(&endpoints.queries, database, user, &id).await?;
         let Some(blob) = blob else { return Err(not_found(uri).await) };
         // The endpoint may return a different blob later, so clients must revalidate.
-        return blobs::respond(database, &wanted.0, &wanted.1, &blob, "no-cache").await;
+        return blobs::respond(database, &method_and_headers.0, &method_and_headers.1, &blob, "no-cache").await;
     }
     let mut response = respond(&endpoint.definition, &result);
     if result.is_repeated {
-        response.headers_mut().insert(idempotency::REPLAYED, HeaderValue::from_static("true"));
+        response.headers_mut().insert(idempotency::REPLAYED_HEADER, HeaderValue::from_static("true"));
     }
     Ok(response)
 }
@@ -149,7 +149,7 @@ fn path_segments(uri: &Uri) -> Result<Vec<String>, Error> {
 
 /// The values that a request supplies for an endpoint's parameters.
 struct Arguments {
-    texts: BTreeMap<String, Vec<String>>,
+    url_values: BTreeMap<String, Vec<String>>,
     fields: BTreeMap<String, Box<RawValue>>,
     body: Option<Box<RawValue>>,
 }
@@ -157,41 +157,42 @@ struct Arguments {
 impl Arguments {
     async fn read(definition: &EndpointDefinition, path: &[&str], request: Request) -> Result<Arguments, HttpError> {
         let names = || definition.statements.iter().flat_map(|statement| &statement.parameters);
-        let wants = |name: &str| names().any(|known| known == name);
+        let is_parameter = |name: &str| names().any(|declared| declared == name);
         let parameter_error = |message: String| {
-            let mut known: Vec<&str> = names().map(String::as_str).collect();
-            known.sort_unstable();
-            known.dedup();
-            Error::new(ErrorKind::UndefinedParameter, message).hint(format!("Parameters: {}.", known.join(", ")))
+            let mut declared: Vec<&str> = names().map(String::as_str).collect();
+            declared.sort_unstable();
+            declared.dedup();
+            Error::new(ErrorKind::UndefinedParameter, message).hint(format!("Parameters: {}.", declared.join(", ")))
         };
-        let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let mut url_values: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let Query(query) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).map_err(|e| {
             Error::new(ErrorKind::ProtocolViolation, format!("invalid query string: {}", e.body_text()))
         })?;
         for (name, text) in query {
-            if !wants(&name) || definition.is_body(&name) {
+            if !is_parameter(&name) || definition.is_body(&name) {
                 return Err(parameter_error(format!("unrecognized parameter \"{name}\"")).into());
             }
-            texts.entry(name).or_default().push(text);
+            url_values.entry(name).or_default().push(text);
         }
         for (name, text) in definition.match_path(path).into_iter().flatten() {
-            texts.insert(name.to_owned(), vec![text.to_owned()]);
+            url_values.insert(name.to_owned(), vec![text.to_owned()]);
         }
-        let mut arguments = Arguments { texts, fields: BTreeMap::new(), body: None };
+        let mut arguments = Arguments { url_values, fields: BTreeMap::new(), body: None };
         if definition.method == Method::Get {
             return Ok(arguments);
         }
         let body: Option<Box<RawValue>> = body::optional(request).await?;
         let Some(body) = body else { return Ok(arguments) };
-        let takes_whole = names().any(|name| definition.is_body(name));
-        let others = names().any(|name| !definition.is_body(name) && !arguments.texts.contains_key(name));
+        let takes_whole_body = names().any(|name| definition.is_body(name));
+        let needs_body_fields =
+            names().any(|name| !definition.is_body(name) && !arguments.url_values.contains_key(name));
         // If the endpoint takes the whole body, it may be an array. An array has no fields, so other parameters stay
         // unset.
-        if !takes_whole || others && body.get().starts_with('{') {
+        if !takes_whole_body || needs_body_fields && body.get().starts_with('{') {
             arguments.fields = serde_json::from_str(body.get())
                 .map_err(|_| Error::new(ErrorKind::InvalidText, "request body must be a JSON object"))?;
         }
-        if let Some(name) = arguments.fields.keys().find(|name| !takes_whole && !wants(name)) {
+        if let Some(name) = arguments.fields.keys().find(|name| !takes_whole_body && !is_parameter(name)) {
             return Err(parameter_error(format!("unrecognized parameter \"{name}\"")).into());
         }
         arguments.body = Some(body);
@@ -200,7 +201,7 @@ impl Arguments {
 
     /// Returns the value of a parameter. The path and query string take precedence over the body.
     fn value(&self, name: &str) -> RawParam {
-        match (self.texts.get(name), self.fields.get(name)) {
+        match (self.url_values.get(name), self.fields.get(name)) {
             (Some(texts), _) => RawParam::UrlValues(texts.clone()),
             (None, Some(field)) => RawParam::Document(field.clone()),
             (None, None) => self
@@ -213,17 +214,17 @@ impl Arguments {
 }
 
 fn respond(definition: &EndpointDefinition, result: &QueryAnswer) -> Response {
-    let wanted = definition.status.and_then(|status| StatusCode::from_u16(status).ok());
+    let status_override = definition.status.and_then(|status| StatusCode::from_u16(status).ok());
     let rows = result.data.get();
     let json = match definition.returns {
         _ if result.columns.is_empty() => {
-            return (wanted.unwrap_or(StatusCode::NO_CONTENT), Body::empty()).into_response();
+            return (status_override.unwrap_or(StatusCode::NO_CONTENT), Body::empty()).into_response();
         }
         Returns::Row => &rows[1..rows.len() - 1],
         Returns::Rows | Returns::Blob => rows,
     };
     let headers = [(header::CONTENT_TYPE, "application/json")];
-    (wanted.unwrap_or(StatusCode::OK), headers, json.to_owned()).into_response()
+    (status_override.unwrap_or(StatusCode::OK), headers, json.to_owned()).into_response()
 }
 
 /// Returns the OpenAPI document for the built-in routes and the endpoints that the caller may execute.
@@ -234,10 +235,10 @@ pub(super) async fn describe(
 ) -> Result<Json<serde_json::Value>, HttpError> {
     let mut document = serde_json::to_value(&endpoints.openapi)
         .map_err(|e| Error::internal(format!("could not serialize the OpenAPI document: {e}")))?;
-    if !endpoints.access.is_open() {
+    if !endpoints.access.is_available() {
         return Ok(Json(document));
     }
-    let database = endpoints.access.open().await?;
+    let database = endpoints.access.wait_for_database().await?;
     let Ok(user) = endpoints.queries.authenticator.user(&*database, client, request.headers(), request.uri()).await
     else {
         return Ok(Json(document));
@@ -287,11 +288,11 @@ async fn infer_types(
 fn operation(definition: &EndpointDefinition, types: &EndpointTypes) -> serde_json::Value {
     let schema = |name: &str| types.parameters.get(name).map_or_else(|| json!({}), schema);
     let in_path: Vec<&str> = definition.path_parameters().collect();
-    let mut others: Vec<&str> =
+    let mut non_path_params: Vec<&str> =
         definition.statements.iter().flat_map(|statement| &statement.parameters).map(String::as_str).collect();
-    others.sort_unstable();
-    others.dedup();
-    others.retain(|name| !in_path.contains(name));
+    non_path_params.sort_unstable();
+    non_path_params.dedup();
+    non_path_params.retain(|name| !in_path.contains(name));
     let mut parameters: Vec<serde_json::Value> = in_path
         .iter()
         .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": schema(name) }))
@@ -318,11 +319,13 @@ fn operation(definition: &EndpointDefinition, types: &EndpointTypes) -> serde_js
         "security": [{}, { "basic": [] }, { "bearer": [] }]
     });
     if definition.method == Method::Get {
-        parameters.extend(others.iter().map(|name| json!({ "name": name, "in": "query", "schema": schema(name) })));
-    } else if let Some(whole) = others.iter().find(|name| definition.is_body(name)) {
-        operation["requestBody"] = json!({ "content": { "application/json": { "schema": schema(whole) } } });
-    } else if !others.is_empty() {
-        let fields: serde_json::Map<_, _> = others.iter().map(|name| ((*name).to_owned(), schema(name))).collect();
+        parameters
+            .extend(non_path_params.iter().map(|name| json!({ "name": name, "in": "query", "schema": schema(name) })));
+    } else if let Some(body_param) = non_path_params.iter().find(|name| definition.is_body(name)) {
+        operation["requestBody"] = json!({ "content": { "application/json": { "schema": schema(body_param) } } });
+    } else if !non_path_params.is_empty() {
+        let fields: serde_json::Map<_, _> =
+            non_path_params.iter().map(|name| ((*name).to_owned(), schema(name))).collect();
         let body = json!({ "type": "object", "properties": fields, "additionalProperties": false });
         operation["requestBody"] = json!({ "content": { "application/json": { "schema": body } } });
     }

@@ -52,12 +52,12 @@ struct Primary {
 
 impl Primary {
     fn from_group(group: &GroupInfo) -> Primary {
-        let leads = |name: &&String| group.leader.as_ref() == Some(*name);
+        let is_leader = |name: &&String| group.leader.as_ref() == Some(*name);
         let names = || group.members.iter().map(|member| &member.name);
         Primary {
             current_master: group.leader.clone(),
-            master_is_original: names().next().is_some_and(|first| leads(&first)),
-            replicas: names().filter(|name| !leads(name)).cloned().collect(),
+            master_is_original: names().next().is_some_and(|first| is_leader(&first)),
+            replicas: names().filter(|name| !is_leader(name)).cloned().collect(),
         }
     }
 }
@@ -175,12 +175,12 @@ impl MemberMetrics {
 /// 404 if the named group does not exist. Without a name, 409 if there are no groups and 400 if there are several.
 pub(super) async fn resolve_group(process: &dyn Process, name: Option<&str>) -> Result<GroupInfo, HttpError> {
     let mut groups = process.groups().await;
-    let found = match name {
+    let position = match name {
         Some(name) => groups.iter().position(|group| group.name == name),
         None => (groups.len() == 1).then_some(0),
     };
-    if let Some(at) = found {
-        return Ok(groups.swap_remove(at));
+    if let Some(index) = position {
+        return Ok(groups.swap_remove(index));
     }
     let names: Vec<&str> = groups.iter().map(|group| group.name.as_str()).collect();
     let hint = match names.is_empty() {
@@ -229,9 +229,12 @@ struct MemberScore {
 }
 
 impl LeaderElection {
-    pub(super) fn new(group: String, GroupElection { policy, before, leader, candidates }: GroupElection) -> Self {
+    pub(super) fn new(
+        group: String,
+        GroupElection { policy, previous_leader, leader, candidates }: GroupElection,
+    ) -> Self {
         let candidates = candidates.into_iter().map(|(member, score)| MemberScore { member, score }).collect();
-        LeaderElection { group, policy, before, leader, candidates }
+        LeaderElection { group, policy, before: previous_leader, leader, candidates }
     }
 }
 
@@ -355,12 +358,12 @@ pub(super) fn write_metrics(groups: &[GroupInfo], out: &mut String) {
     write_series(&MEMBER_METRICS, &members, out);
 }
 
-pub(super) fn write_series<T>(metrics: &[Metric<T>], all: &[(String, &T)], out: &mut String) {
-    for (name, help, value_of) in metrics.iter().filter(|_| !all.is_empty()) {
+pub(super) fn write_series<T>(metrics: &[Metric<T>], series: &[(String, &T)], out: &mut String) {
+    for (name, help, value_of) in metrics.iter().filter(|_| !series.is_empty()) {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         // Writing to a string does not fail.
         let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        for (labels, value) in all.iter().filter_map(|(labels, one)| Some((labels, value_of(one)?))) {
+        for (labels, value) in series.iter().filter_map(|(labels, item)| Some((labels, value_of(item)?))) {
             let _ = writeln!(out, "{name}{{{labels}}} {value}");
         }
     }

@@ -16,10 +16,10 @@ use std::borrow::Cow;
 pub(super) const HEADER: &str = "idempotency-key";
 
 /// The response header that marks a replayed response.
-pub(super) const REPLAYED: &str = "idempotency-replayed";
+pub(super) const REPLAYED_HEADER: &str = "idempotency-replayed";
 
 /// The name under which keys of `POST /query` are stored. No endpoint can have it.
-pub(super) const QUERY: &str = "POST /query";
+pub(super) const QUERY_ENDPOINT: &str = "POST /query";
 
 /// Maximum length of a key, in bytes.
 const MAX_KEY_BYTES: usize = 255;
@@ -28,7 +28,7 @@ const MAX_KEY_BYTES: usize = 255;
 ///
 /// # Errors
 /// 22023 for an invalid key.
-pub(super) fn key(value: &HeaderValue) -> Result<&str> {
+pub(super) fn parse_key(value: &HeaderValue) -> Result<&str> {
     value.to_str().ok().filter(|key| (1..=MAX_KEY_BYTES).contains(&key.len())).ok_or_else(|| {
         Error::new(
             ErrorKind::InvalidParameterValue,
@@ -51,7 +51,7 @@ pub(super) fn reject(headers: &HeaderMap) -> Result<()> {
 
 /// The stored part of a response. Responses stored by earlier releases have only `columns` and `data`.
 #[derive(Serialize, Deserialize)]
-struct Kept<'a> {
+struct StoredResponseBody<'a> {
     columns: Cow<'a, [AnswerColumn]>,
     data: Cow<'a, RawValue>,
     #[serde(default)]
@@ -65,32 +65,32 @@ struct Kept<'a> {
 
 /// A request with an idempotency key.
 pub(super) struct IdempotentRequest {
-    key: RequestKey,
+    parse_key: RequestKey,
     /// Digest of the request content, used to detect reuse of the key for a different request.
     request_digest: String,
 }
 
 impl IdempotentRequest {
-    /// Creates an idempotent request from the header value `key`. The strings in `content_parts` are hashed to identify
+    /// Creates an idempotent request from the header value `parse_key`. The strings in `content_parts` are hashed to identify
     /// the request's content.
     ///
     /// # Errors
     /// 22023 for an invalid key.
     pub(super) fn new(
-        key: &HeaderValue,
+        parse_key: &HeaderValue,
         endpoint: String,
         user: &str,
         content_parts: &[&str],
     ) -> Result<IdempotentRequest> {
-        let key = self::key(key)?;
+        let parse_key = self::parse_key(parse_key)?;
         let mut digest = Context::new(&SHA256);
         for part in content_parts {
             digest.update(&(part.len() as u64).to_le_bytes());
             digest.update(part.as_bytes());
         }
         let request_digest = digest.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        let key = RequestKey { endpoint, user: user.to_owned(), key: key.to_owned() };
-        Ok(IdempotentRequest { key, request_digest })
+        let parse_key = RequestKey { endpoint, user: user.to_owned(), key: parse_key.to_owned() };
+        Ok(IdempotentRequest { parse_key, request_digest })
     }
 
     /// Returns true if the response must be stored. Read-only SQL sent to `/query` is executed again instead.
@@ -99,7 +99,7 @@ impl IdempotentRequest {
     /// 0A000 for SQL whose writes cannot commit atomically with the response.
     pub(super) fn applies_to(&self, session: &dyn Session, steps: &[SqlStep]) -> Result<bool> {
         match steps {
-            [step] if self.key.endpoint == QUERY => session.needs_stored_response(&step.sql),
+            [step] if self.parse_key.endpoint == QUERY_ENDPOINT => session.needs_stored_response(&step.sql),
             _ => Ok(true),
         }
     }
@@ -109,7 +109,7 @@ impl IdempotentRequest {
     /// # Errors
     /// 22023 if the key was used for a different request.
     pub(super) async fn find_response(&self, session: &mut dyn Session) -> Result<Option<QueryAnswer>> {
-        let stored = session.find_stored_response(&self.key).await?;
+        let stored = session.find_stored_response(&self.parse_key).await?;
         // Discard the lookup's usage, so that its site is not listed in `executed_on`.
         session.take_usage();
         let Some(stored) = stored else { return Ok(None) };
@@ -120,15 +120,15 @@ impl IdempotentRequest {
             )
             .hint("Use a new key for each request, and reuse it only for retries."));
         }
-        let Kept { columns, data, message, rows_affected, truncated, timestamp } =
+        let StoredResponseBody { columns, data, message, rows_affected, truncated, timestamp } =
             serde_json::from_str(&stored.response)
                 .map_err(|e| Error::internal(format!("stored response is corrupt: {e}")))?;
-        let mut answer = QueryAnswer::replayed(columns.into_owned(), data.into_owned());
-        answer.message = message;
-        answer.rows_affected = rows_affected;
-        answer.truncated = truncated;
-        answer.timestamp = timestamp;
-        Ok(Some(answer))
+        let mut response = QueryAnswer::replayed(columns.into_owned(), data.into_owned());
+        response.message = message;
+        response.rows_affected = rows_affected;
+        response.truncated = truncated;
+        response.timestamp = timestamp;
+        Ok(Some(response))
     }
 
     /// Stores the response in the session's current transaction.
@@ -136,7 +136,7 @@ impl IdempotentRequest {
     /// # Errors
     /// Any error from the write.
     pub(super) async fn store_response(&self, session: &mut dyn Session, response: &QueryAnswer) -> Result<()> {
-        let stored = Kept {
+        let stored = StoredResponseBody {
             columns: Cow::Borrowed(&response.columns),
             data: Cow::Borrowed(&response.data),
             message: response.message.clone(),
@@ -146,6 +146,6 @@ impl IdempotentRequest {
         };
         let response = serde_json::to_string(&stored)
             .map_err(|e| Error::internal(format!("could not serialize response: {e}")))?;
-        session.store_response(&self.key, StoredResponse { request: self.request_digest.clone(), response }).await
+        session.store_response(&self.parse_key, StoredResponse { request: self.request_digest.clone(), response }).await
     }
 }

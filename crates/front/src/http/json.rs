@@ -14,29 +14,29 @@ pub(super) fn write(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>
     match cell {
         Cell::Null => out.extend_from_slice(b"null"),
         Cell::Bool(v) => out.extend_from_slice(if v { b"true" } else { b"false" }),
-        Cell::Float4(v) if !v.is_finite() => quoted(ty, cell, zone, out),
-        Cell::Float8(v) if !v.is_finite() => quoted(ty, cell, zone, out),
+        Cell::Float4(v) if !v.is_finite() => write_quoted(ty, cell, zone, out),
+        Cell::Float8(v) if !v.is_finite() => write_quoted(ty, cell, zone, out),
         Cell::Int(_) | Cell::Float4(_) | Cell::Float8(_) | Cell::Numeric(..) => write_text(ty, cell, zone, out),
         Cell::Text(v) if matches!(ty, SqlType::Json | SqlType::Jsonb) && text::check_json(v).is_ok() => {
             out.extend_from_slice(v.as_bytes());
         }
         Cell::Text(v) => write_string(v, out),
         Cell::Timestamp(_) => {
-            let mut plain = Vec::new();
-            write_text(ty, cell, zone, &mut plain);
-            if let Some(space) = plain.iter_mut().find(|b| **b == b' ') {
+            let mut formatted = Vec::new();
+            write_text(ty, cell, zone, &mut formatted);
+            if let Some(space) = formatted.iter_mut().find(|b| **b == b' ') {
                 *space = b'T';
             }
-            let whole_hours = matches!(plain.iter().rev().nth(2), Some(b'+' | b'-'));
+            let whole_hours = matches!(formatted.iter().rev().nth(2), Some(b'+' | b'-'));
             if whole_hours && matches!(ty, SqlType::TimestampTz(_)) {
                 // `+00` is valid ISO 8601, but most parsers require `+00:00`.
-                plain.extend_from_slice(b":00");
+                formatted.extend_from_slice(b":00");
             }
             out.push(b'"');
-            out.extend_from_slice(&plain);
+            out.extend_from_slice(&formatted);
             out.push(b'"');
         }
-        Cell::Bytes(_) | Cell::Date(_) | Cell::Time(_) | Cell::Interval(_) => quoted(ty, cell, zone, out),
+        Cell::Bytes(_) | Cell::Date(_) | Cell::Time(_) | Cell::Interval(_) => write_quoted(ty, cell, zone, out),
         Cell::List(items) => {
             out.push(b'[');
             for (i, item) in items.iter().enumerate() {
@@ -58,10 +58,10 @@ pub(super) fn format_timestamp(micros: i64) -> String {
 }
 
 /// Writes the text format of a value as a JSON string.
-fn quoted(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>) {
-    let mut plain = Vec::new();
-    write_text(ty, cell, zone, &mut plain);
-    write_string(&String::from_utf8_lossy(&plain), out);
+fn write_quoted(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>) {
+    let mut formatted = Vec::new();
+    write_text(ty, cell, zone, &mut formatted);
+    write_string(&String::from_utf8_lossy(&formatted), out);
 }
 
 /// Writes `text` as a JSON string.
@@ -89,11 +89,11 @@ impl RawParam {
     /// 22P02, or another parse error of the type.
     pub(super) fn value(&self, ty: &SqlType, zone: &Zone) -> Result<Value> {
         match self {
-            RawParam::Json(json) => parameter(ty, json, zone),
+            RawParam::Json(json) => json_to_value(ty, json, zone),
             RawParam::Document(json) if matches!(ty, SqlType::Json | SqlType::Jsonb) && json.get() != "null" => {
                 text::parse(ty, json.get())
             }
-            RawParam::Document(json) => parameter(ty, json, zone),
+            RawParam::Document(json) => json_to_value(ty, json, zone),
             RawParam::Missing => Ok(Value::Null),
             RawParam::UrlValues(texts) => match (ty, texts.as_slice()) {
                 // A single value that is not an array literal becomes a one-element array.
@@ -114,27 +114,27 @@ impl RawParam {
 }
 
 /// Converts JSON to a value of type `ty` without losing precision.
-fn parameter(ty: &SqlType, json: &RawValue, zone: &Zone) -> Result<Value> {
+fn json_to_value(ty: &SqlType, json: &RawValue, zone: &Zone) -> Result<Value> {
     let invalid_json = |e: serde_json::Error| Error::new(ErrorKind::InvalidText, format!("invalid JSON: {e}"));
-    let written = json.get();
-    match (ty, written.as_bytes().first()) {
+    let json_text = json.get();
+    match (ty, json_text.as_bytes().first()) {
         (_, Some(b'n')) => Ok(Value::Null),
         (SqlType::Array(item), Some(b'[')) => {
-            let items: Vec<Box<RawValue>> = serde_json::from_str(written).map_err(invalid_json)?;
+            let items: Vec<Box<RawValue>> = serde_json::from_str(json_text).map_err(invalid_json)?;
             let mut budget = TextBudget::default();
-            let items = items.iter().map(|json| budget.admit(parameter(item, json, zone)?));
+            let items = items.iter().map(|json| budget.admit(json_to_value(item, json, zone)?));
             Ok(Value::Array(items.collect::<Result<_>>()?))
         }
         (_, Some(b'"')) => {
-            let text: String = serde_json::from_str(written).map_err(invalid_json)?;
+            let text: String = serde_json::from_str(json_text).map_err(invalid_json)?;
             text::parse_parameter(ty, &text, zone)
         }
-        (SqlType::Json | SqlType::Jsonb, _) => text::parse(ty, written),
+        (SqlType::Json | SqlType::Jsonb, _) => text::parse(ty, json_text),
         (_, Some(open @ (b'[' | b'{'))) => Err(Error::new(
             ErrorKind::InvalidText,
             format!("parameter of type {ty} cannot be a JSON {}", if *open == b'[' { "array" } else { "object" }),
         )),
-        _ => text::parse_parameter(ty, written, &Zone::UTC),
+        _ => text::parse_parameter(ty, json_text, &Zone::UTC),
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn encodes_values_as_json() {
-        for (ty, value, want) in [
+        for (ty, value, expected) in [
             (SqlType::Int8, Value::Int8(i64::MAX), "9223372036854775807"),
             (SqlType::Numeric(Some((10, 2))), Value::Numeric(-1250, 2), "-12.50"),
             (SqlType::Float8, Value::Float8(f64::NAN), "\"NaN\""),
@@ -162,9 +162,9 @@ mod tests {
             (SqlType::Bytea, Value::Bytea(vec![255]), "\"\\\\xff\""),
             (SqlType::Array(Box::new(SqlType::Int4)), Value::Array(vec![Value::Int4(1), Value::Null]), "[1,null]"),
         ] {
-            let written = json(&ty, &value);
-            assert_eq!(written, want);
-            assert!(serde_json::from_str::<serde_json::Value>(&written).is_ok(), "{written}");
+            let json_text = json(&ty, &value);
+            assert_eq!(json_text, expected);
+            assert!(serde_json::from_str::<serde_json::Value>(&json_text).is_ok(), "{json_text}");
         }
     }
 

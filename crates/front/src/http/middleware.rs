@@ -2,7 +2,7 @@
 
 use super::HttpError;
 use super::auth::{Authenticator, is_local};
-use crate::access::Access;
+use crate::access::DatabaseAccess;
 use crate::client::Client;
 use axum::extract::{Extension, Request, State};
 use axum::middleware::Next;
@@ -11,18 +11,18 @@ use std::sync::Arc;
 
 /// Waits until the database is available, then passes it to the handler as a request extension.
 pub(super) async fn with_database(
-    State(access): State<Access>,
+    State(access): State<DatabaseAccess>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, HttpError> {
-    request.extensions_mut().insert(access.open().await?);
+    request.extensions_mut().insert(access.wait_for_database().await?);
     Ok(next.run(request).await)
 }
 
 /// State of the middleware that authenticates monitoring requests.
 pub(super) struct MonitoringAuth {
-    pub(super) guard: Arc<Authenticator>,
-    pub(super) access: Access,
+    pub(super) authenticator: Arc<Authenticator>,
+    pub(super) access: DatabaseAccess,
 }
 
 /// Authenticates requests to the monitoring routes. Local requests need no credentials, because these routes expose no
@@ -35,8 +35,8 @@ pub(super) async fn authenticate_monitoring(
 ) -> Result<Response, HttpError> {
     let (headers, uri) = (request.headers(), request.uri());
     if !is_local(client, headers, uri) {
-        let database = auth.access.open().await?;
-        auth.guard.user(&*database, client, headers, uri).await?;
+        let database = auth.access.wait_for_database().await?;
+        auth.authenticator.user(&*database, client, headers, uri).await?;
     }
     Ok(next.run(request).await)
 }

@@ -30,7 +30,7 @@ pub use cors::{CorsOrigin, InvalidOrigin};
 pub use process::{Candidate, Election, NodeMetrics, Process};
 pub use tables::TableMetrics;
 
-use crate::access::Access;
+use crate::access::DatabaseAccess;
 use crate::client::Client;
 use crate::config::{FrontConfig, Tls};
 use crate::listener::ClientListener;
@@ -157,7 +157,7 @@ impl IntoResponse for HttpError {
 
 #[derive(Clone)]
 struct MonitoringState {
-    access: Access,
+    access: DatabaseAccess,
     process: Arc<dyn Process>,
     metrics: Option<PrometheusHandle>,
 }
@@ -196,7 +196,7 @@ async fn health() -> Json<serde_json::Value> {
     (status = 200, description = "The server is ready", body = Object),
     (status = 503, description = "The server is not ready; the body gives the reason", body = ErrorAnswer)
 ))]
-async fn ready(State(access): State<Access>) -> Result<Json<serde_json::Value>, HttpError> {
+async fn ready(State(access): State<DatabaseAccess>) -> Result<Json<serde_json::Value>, HttpError> {
     access.check()?;
     Ok(Json(serde_json::json!({ "status": "ok" })))
 }
@@ -267,7 +267,7 @@ async fn not_found(uri: Uri) -> HttpError {
     HttpError::with_status(StatusCode::NOT_FOUND, error)
 }
 
-async fn not_allowed(method: Method, uri: Uri) -> HttpError {
+async fn method_not_allowed(method: Method, uri: Uri) -> HttpError {
     let error = Error::unsupported(format!("path \"{}\" does not support method {method}", uri.path()))
         .hint("See /openapi.json for the methods that each path supports.");
     HttpError::with_status(StatusCode::METHOD_NOT_ALLOWED, error)
@@ -276,26 +276,26 @@ async fn not_allowed(method: Method, uri: Uri) -> HttpError {
 fn router(
     config: &FrontConfig,
     secret: [u8; 32],
-    access: Access,
+    access: DatabaseAccess,
     process: Arc<dyn Process>,
     metrics: Option<PrometheusHandle>,
 ) -> Router {
-    let guard = Arc::new(Authenticator::new(config.default_user.clone(), secret));
+    let authenticator = Arc::new(Authenticator::new(config.default_user.clone(), secret));
     let queries = Arc::new(QueryRunner {
-        authenticator: guard.clone(),
+        authenticator: authenticator.clone(),
         limits: config.limits.clone(),
         metrics: StatementMetrics::new("http"),
         database_name: config.database.clone(),
         tracer: Tracer::new(process.clone()),
     });
     let elections = Arc::new(ElectionHandlerState {
-        guard: guard.clone(),
+        authenticator: authenticator.clone(),
         database_name: config.database.clone(),
         process: process.clone(),
     });
-    let tokens = post(token::issue).with_state(guard.clone());
-    let observers = from_fn_with_state(
-        Arc::new(MonitoringAuth { guard, access: access.clone() }),
+    let tokens = post(token::issue).with_state(authenticator.clone());
+    let monitoring_auth = from_fn_with_state(
+        Arc::new(MonitoringAuth { authenticator, access: access.clone() }),
         middleware::authenticate_monitoring,
     );
     let readiness = get(ready).with_state(access.clone());
@@ -313,21 +313,21 @@ fn router(
         .fallback_service(any(endpoints::call).with_state(endpoints))
         // Set this fallback before the CORS layer is added, so that the layer receives preflight requests for these
         // routes.
-        .method_not_allowed_fallback(not_allowed);
+        .method_not_allowed_fallback(method_not_allowed);
     Router::new()
         .route("/status", get(status))
         .route("/metrics", get(metrics_text))
         .route("/metrics/{node}", get(cluster::node_metrics))
         .route("/select-quorum", post(groups::select_quorum))
         .route("/timestamp", get(cluster::timestamp).post(cluster::timestamps))
-        .route_layer(observers)
+        .route_layer(monitoring_auth)
         .with_state(MonitoringState { access, process, metrics })
         .route("/query", post(query::query).with_state(queries).route_layer(with_database.clone()))
         .route("/elect-leader", post(cluster::elect).with_state(elections).route_layer(with_database))
         .route("/console", get(console::file))
         .route("/console/", get(console::file))
         .route("/console/{*file}", get(console::file))
-        .method_not_allowed_fallback(not_allowed)
+        .method_not_allowed_fallback(method_not_allowed)
         .merge(cors::allow(application, &config.cors_origins))
         .layer(DefaultBodyLimit::max(config.limits.max_http_body_bytes))
         .layer(Extension(body::MaxBytes(config.limits.max_http_body_bytes)))
@@ -351,7 +351,7 @@ impl Server {
     pub(crate) fn new(
         config: &FrontConfig,
         secret: [u8; 32],
-        access: Access,
+        access: DatabaseAccess,
         process: Arc<dyn Process>,
         metrics: Option<PrometheusHandle>,
         shutdown: CancellationToken,
@@ -371,7 +371,7 @@ impl Server {
     ///
     /// # Errors
     /// `TooManyConnections` if the connection limit has been reached.
-    fn spawn_connection(&self, serving: impl Future<Output = ()> + Send + 'static) -> Result<(), Error> {
+    fn spawn_connection(&self, connection: impl Future<Output = ()> + Send + 'static) -> Result<(), Error> {
         let permit = self.connection_permits.clone().try_acquire_owned().map_err(|_| {
             metrics::counter!("atoll_connections_refused_total", "reason" => "too_many_http").increment(1);
             Error::new(ErrorKind::TooManyConnections, "too many HTTP connections")
@@ -381,7 +381,7 @@ impl Server {
             let _open = GaugeGuard::new(gauge!("atoll_connections", "entrance" => "http"));
             tokio::select! {
                 biased;
-                () = serving => {}
+                () = connection => {}
                 () = abort.cancelled() => {}
             }
             drop(permit);
@@ -436,12 +436,12 @@ impl Server {
 
 /// Serves HTTP until shutdown.
 pub(crate) async fn serve(listener: ClientListener, server: Arc<Server>) {
-    let client = |socket, address| {
+    let on_accept = |socket, address| {
         let shared = server.clone();
         // A connection over the limit is closed immediately.
         let _ = server.spawn_connection(async move { shared.handle_connection(socket, address).await });
     };
-    listener.accept_until_shutdown(client).await;
+    listener.accept_until_shutdown(on_accept).await;
     server.tasks.close();
     if tokio::time::timeout(server.grace, server.tasks.wait()).await.is_err() {
         tracing::warn!("aborting HTTP requests that are still running after the shutdown grace period");

@@ -173,7 +173,7 @@ pub(super) async fn query(
     let idempotent = key.map(|key| {
         let params = request.params.iter().map(|param| param.get());
         let parts: Vec<&str> = std::iter::once(request.query.as_str()).chain(params).collect();
-        IdempotentRequest::new(&key, idempotency::QUERY.to_owned(), &user, &parts)
+        IdempotentRequest::new(&key, idempotency::QUERY_ENDPOINT.to_owned(), &user, &parts)
     });
     let idempotent = idempotent.transpose()?;
     let params = request.params.into_iter().map(RawParam::Json).collect();
@@ -192,7 +192,7 @@ pub(super) async fn query(
     let is_replayed = result.as_ref().is_ok_and(|result| result.is_repeated);
     let mut response = session_context.response_with_clock(result.map(Json).map_err(HttpError::from));
     if is_replayed {
-        response.headers_mut().insert(idempotency::REPLAYED, HeaderValue::from_static("true"));
+        response.headers_mut().insert(idempotency::REPLAYED_HEADER, HeaderValue::from_static("true"));
     }
     Ok(response)
 }
@@ -249,16 +249,16 @@ impl QueryRunner {
         let http_timeout = self.limits.http_timeout;
         // Run in a separate task. This future is dropped if the client disconnects, and the engine's future must not be
         // dropped mid-statement.
-        let mut work = tokio::spawn(run(self, session, canceller, steps, options));
+        let mut task = tokio::spawn(run(self, session, canceller, steps, options));
         let result = tokio::select! {
             biased;
-            done = &mut work => done,
+            joined = &mut task => joined,
             () = tokio::time::sleep(http_timeout) => {
                 cancel.0.cancel();
-                match tokio::time::timeout(CANCEL_TIMEOUT, &mut work).await {
-                    Ok(done) => done,
+                match tokio::time::timeout(CANCEL_TIMEOUT, &mut task).await {
+                    Ok(joined) => joined,
                     Err(_) => {
-                        work.abort();
+                        task.abort();
                         let message = "statement timed out and did not respond to cancellation";
                         return Err(Error::new(ErrorKind::QueryCanceled, message).indeterminate());
                     }
@@ -303,7 +303,7 @@ async fn run(
     let synced = session.sync(result.is_err()).await;
     options.session_context.capture_clock(&*session);
     let mut result =
-        result.and_then(|result| synced.map(|()| result)).inspect_err(|error| queries.metrics.error(error))?;
+        result.and_then(|result| synced.map(|()| result)).inspect_err(|error| queries.metrics.record_error(error))?;
     result.achieved = Achieved::from_session(&*session);
     result.notices = session.notices().into_iter().map(|n| format!("{}: {}", n.severity, n.message)).collect();
     Ok(result)
@@ -369,17 +369,17 @@ async fn run_statements(
             }
             let zone = session.zone();
             let mut budget = atoll_model::TextBudget::default();
-            let given = prepared.param_types.iter().zip(&step.params);
-            let params = given.map(|(ty, given)| budget.admit(given.value(ty, &zone)?));
+            let raw_params = prepared.param_types.iter().zip(&step.params);
+            let params = raw_params.map(|(ty, raw_params)| budget.admit(raw_params.value(ty, &zone)?));
             let params = params.collect::<Result<Vec<Value>>>()?;
             let execution = session.execute(&prepared, params).await?;
-            let (kind, next) = collect(execution, session.zone(), canceller, &queries.limits).await?;
-            queries.metrics.statement(kind, started.elapsed());
+            let (kind, statement_result) = collect(execution, session.zone(), canceller, &queries.limits).await?;
+            queries.metrics.record_statement(kind, started.elapsed());
             trace.add(kind, session.take_usage());
-            if !next.columns.is_empty() {
-                queries.metrics.rows(next.rows_affected);
+            if !statement_result.columns.is_empty() {
+                queries.metrics.record_rows(statement_result.rows_affected);
             }
-            result = next;
+            result = statement_result;
         }
     }
     Ok(QueryAnswer { trace, ..result })
@@ -397,31 +397,31 @@ async fn collect(
             Ok((StatementKind::from_tag(tag), JsonRowCollector::default().finish(tag, rows)?))
         }
         Execution::Rows { columns, rows, tag } => {
-            let mut collected = JsonRowCollector::new(columns, zone, limits);
+            let mut collector = JsonRowCollector::new(columns, zone, limits);
             for row in &rows {
-                collected.push(row.iter().map(Cell::from))?;
+                collector.push(row.iter().map(Cell::from))?;
             }
-            let count = Some(collected.count);
-            Ok((StatementKind::from_tag(tag), collected.finish(tag, count)?))
+            let count = Some(collector.count);
+            Ok((StatementKind::from_tag(tag), collector.finish(tag, count)?))
         }
         Execution::Batches { columns, mut stream, tag, .. } => {
-            let mut collected = JsonRowCollector::new(columns, zone, limits);
+            let mut collector = JsonRowCollector::new(columns, zone, limits);
             while let Some(batch) = stream.next().await {
                 let batch = batch?;
-                let cells = columns_of(&batch, &collected.columns)?;
+                let cells = columns_of(&batch, &collector.columns)?;
                 for row in 0..batch.num_rows() {
-                    collected.push(cells.iter().map(|c| c.cell(row)))?;
+                    collector.push(cells.iter().map(|c| c.cell(row)))?;
                 }
                 // A SELECT can stop early, but a statement that writes must run to completion.
-                if collected.truncated && tag == "SELECT" {
+                if collector.truncated && tag == "SELECT" {
                     break;
                 }
                 if canceller.is_cancelled() {
                     return Err(Error::new(ErrorKind::QueryCanceled, "canceling statement due to timeout"));
                 }
             }
-            let count = Some(collected.count);
-            Ok((StatementKind::from_tag(tag), collected.finish(tag, count)?))
+            let count = Some(collector.count);
+            Ok((StatementKind::from_tag(tag), collector.finish(tag, count)?))
         }
         Execution::CopyIn(_) | Execution::CopyOut { .. } => Err(Error::unsupported("COPY over HTTP is not supported")
             .hint("Use the PostgreSQL wire protocol, or `atoll load`.")),
@@ -439,7 +439,7 @@ struct JsonRowCollector {
     data: Vec<u8>,
     /// The number of rows that the engine returned. `data` holds the first `included_rows` of them.
     count: u64,
-    kept: usize,
+    included_rows: usize,
     max_rows: usize,
     max_bytes: usize,
     truncated: bool,
@@ -467,14 +467,14 @@ impl JsonRowCollector {
 
     fn push<'a>(&mut self, cells: impl Iterator<Item = Cell<'a>>) -> Result<()> {
         self.count += 1;
-        if self.kept >= self.max_rows {
+        if self.included_rows >= self.max_rows {
             self.truncated = true;
             return Ok(());
         }
-        if self.kept > 0 {
+        if self.included_rows > 0 {
             self.data.push(b',');
         }
-        self.kept += 1;
+        self.included_rows += 1;
         self.data.push(b'{');
         for (i, ((cell, column), key)) in cells.zip(&self.columns).zip(&self.keys).enumerate() {
             if i > 0 {
@@ -499,8 +499,11 @@ impl JsonRowCollector {
             Some(n) => format!("{tag} {n}"),
             None => tag.to_string(),
         };
-        let message =
-            if self.truncated { format!("{message}; only the first {} rows are included", self.kept) } else { message };
+        let message = if self.truncated {
+            format!("{message}; only the first {} rows are included", self.included_rows)
+        } else {
+            message
+        };
         let data = String::from_utf8([b"[", self.data.as_slice(), b"]"].concat())
             .map_err(|e| e.to_string())
             .and_then(|text| RawValue::from_string(text).map_err(|e| e.to_string()))

@@ -27,7 +27,7 @@ pub(super) async fn record_request_metrics(request: Request, next: Next) -> Resp
 
 /// Returns the metric label for `method`. Unknown methods map to `other`, because clients can send arbitrary ones.
 fn method_label(method: &Method) -> &'static str {
-    const KNOWN: [(Method, &str); 7] = [
+    const METHOD_LABELS: [(Method, &str); 7] = [
         (Method::GET, "GET"),
         (Method::POST, "POST"),
         (Method::PUT, "PUT"),
@@ -36,5 +36,5 @@ fn method_label(method: &Method) -> &'static str {
         (Method::HEAD, "HEAD"),
         (Method::OPTIONS, "OPTIONS"),
     ];
-    KNOWN.iter().find(|(known, _)| known == method).map_or("other", |(_, name)| name)
+    METHOD_LABELS.iter().find(|(candidate, _)| candidate == method).map_or("other", |(_, name)| name)
 }

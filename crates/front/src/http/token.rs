@@ -153,8 +153,8 @@ mod tests {
     #[test]
     fn token_is_bound_to_user_verifier_and_expiry() {
         let token = Token::new("änn".to_owned(), "verifier", now() + 1000);
-        let read = Token::parse(&token.to_string());
-        assert!(read.as_ref().is_some_and(|read| *read == token && read.user() == "änn"));
+        let parsed = Token::parse(&token.to_string());
+        assert!(parsed.as_ref().is_some_and(|parsed| *parsed == token && parsed.user() == "änn"));
         assert!(token.is_valid("verifier") && !token.is_valid("another") && !token.is_valid(""));
         assert!(!Token::new("änn".to_owned(), "verifier", now()).is_valid("verifier"), "the token has expired");
         let later = Token { expires: token.expires + 1, ..token.clone() };
@@ -167,11 +167,11 @@ mod tests {
         let text = Token::new("ann".to_owned(), "verifier", now() + 1000).to_string();
         let is_valid = |text: &str| Token::parse(text).is_some_and(|token| token.is_valid("verifier"));
         assert!(is_valid(&text));
-        for at in 0..text.len() {
-            assert!(!is_valid(&text[..at]), "truncated at {at}");
-            let other = if &text[at..=at] == "A" { "B" } else { "A" };
-            let forged = [&text[..at], other, &text[at + 1..]].concat();
-            assert!(!is_valid(&forged), "{at}");
+        for position in 0..text.len() {
+            assert!(!is_valid(&text[..position]), "truncated at {position}");
+            let other = if &text[position..=position] == "A" { "B" } else { "A" };
+            let forged = [&text[..position], other, &text[position + 1..]].concat();
+            assert!(!is_valid(&forged), "{position}");
         }
         assert!(!is_valid(&format!("{text}AAAA")));
     }

@@ -30,8 +30,8 @@ pub(super) struct Trace {
 impl Trace {
     pub(super) fn add(&mut self, kind: StatementKind, Usage { replicas, reads_followers }: Usage) {
         let writes = matches!(kind, StatementKind::Insert | StatementKind::Update | StatementKind::Delete)
-            || replicas.iter().any(|one| one.writes);
-        self.sites.extend(replicas.iter().map(|one| (one.site, reads_followers && !writes)));
+            || replicas.iter().any(|replica| replica.writes);
+        self.sites.extend(replicas.iter().map(|replica| (replica.site, reads_followers && !writes)));
         self.writes |= writes;
     }
 
@@ -55,7 +55,9 @@ impl Tracer {
 
     /// Allocates a timestamp if the request has written and one is available.
     pub(super) async fn timestamp(&self, trace: &Trace) -> Option<u64> {
-        if !trace.writes || self.last_timeout.lock().is_some_and(|at| at.elapsed() < TIMESTAMP_BACKOFF) {
+        if !trace.writes
+            || self.last_timeout.lock().is_some_and(|timed_out_at| timed_out_at.elapsed() < TIMESTAMP_BACKOFF)
+        {
             return None;
         }
         let allocated = tokio::time::timeout(TIMESTAMP_TIMEOUT, self.process.timestamp()).await;
@@ -66,11 +68,13 @@ impl Tracer {
     /// Returns the names of the sites used. A replica group is listed as its leader, unless a follower may have served
     /// the read.
     pub(super) async fn sites(&self, trace: &Trace, catalog: &Catalog) -> Vec<String> {
-        let has_leaders = trace.sites.iter().any(|(site, at_follower)| !at_follower && catalog.is_group(*site));
+        let has_leaders =
+            trace.sites.iter().any(|(site, may_use_follower)| !may_use_follower && catalog.is_group(*site));
         let groups = if has_leaders { self.process.groups().await } else { vec![] };
         let mut names: Vec<String> = vec![];
-        for (site, at_follower) in &trace.sites {
-            let leader = groups.iter().find(|group| group.site == *site && !at_follower).and_then(|g| g.leader.clone());
+        for (site, may_use_follower) in &trace.sites {
+            let leader =
+                groups.iter().find(|group| group.site == *site && !may_use_follower).and_then(|g| g.leader.clone());
             let name = leader.or_else(|| Some(catalog.sites.get(site)?.name.clone()));
             if let Some(name) = name.filter(|name| !names.contains(name)) {
                 names.push(name);

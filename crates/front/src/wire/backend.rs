@@ -12,10 +12,10 @@ use std::borrow::Cow;
 
 /// Writes one message: the tag, the length and the body.
 fn message(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
-    let at = begin_message(out, tag);
+    let length_offset = begin_message(out, tag);
     body(out);
     // Only rows can exceed the maximum length, and the functions that write rows check this result.
-    let _ = finish_message(out, at);
+    let _ = finish_message(out, length_offset);
 }
 
 fn begin_message(out: &mut Vec<u8>, tag: u8) -> usize {
@@ -23,20 +23,20 @@ fn begin_message(out: &mut Vec<u8>, tag: u8) -> usize {
     out.len() - 4
 }
 
-fn finish_message(out: &mut Vec<u8>, at: usize) -> Result<()> {
-    match i32::try_from(out.len() - at) {
+fn finish_message(out: &mut Vec<u8>, length_offset: usize) -> Result<()> {
+    match i32::try_from(out.len() - length_offset) {
         Ok(len) => {
-            out[at..at + 4].copy_from_slice(&len.to_be_bytes());
+            out[length_offset..length_offset + 4].copy_from_slice(&len.to_be_bytes());
             Ok(())
         }
         Err(_) => {
-            out.truncate(at - 1);
+            out.truncate(length_offset - 1);
             Err(Error::new(ErrorKind::ProgramLimit, "row is too large for a protocol message"))
         }
     }
 }
 
-fn text(out: &mut Vec<u8>, s: &str) {
+fn write_cstring(out: &mut Vec<u8>, s: &str) {
     // An embedded NUL would terminate the string early and misalign the following fields.
     out.extend(s.bytes().map(|b| if b == 0 { b' ' } else { b }));
     out.push(0);
@@ -51,8 +51,8 @@ pub(super) fn authentication(out: &mut Vec<u8>, code: i32, data: &[u8]) {
 
 pub(super) fn parameter_status(out: &mut Vec<u8>, name: &str, value: &str) {
     message(out, b'S', |o| {
-        text(o, name);
-        text(o, value);
+        write_cstring(o, name);
+        write_cstring(o, value);
     });
 }
 
@@ -70,7 +70,7 @@ pub(super) fn negotiate_version(out: &mut Vec<u8>, unknown: &[&str]) {
         o.extend_from_slice(&(3i32 << 16).to_be_bytes());
         o.extend_from_slice(&(unknown.len() as i32).to_be_bytes());
         for name in unknown {
-            text(o, name);
+            write_cstring(o, name);
         }
     });
 }
@@ -146,7 +146,7 @@ pub(super) fn row_description(out: &mut Vec<u8>, columns: &[ResultColumn], forma
         // The engine limits the number of columns to far fewer than 65,536.
         o.extend_from_slice(&(columns.len() as u16).to_be_bytes());
         for (i, column) in columns.iter().enumerate() {
-            text(o, &column.name);
+            write_cstring(o, &column.name);
             // The table OID and attribute number are not available, so send zeros.
             o.extend_from_slice(&[0; 6]);
             let oid = match &column.ty {
@@ -158,12 +158,12 @@ pub(super) fn row_description(out: &mut Vec<u8>, columns: &[ResultColumn], forma
             let (size, modifier) = if oid == OID { (4, -1) } else { size_and_modifier(&column.ty) };
             o.extend_from_slice(&size.to_be_bytes());
             o.extend_from_slice(&modifier.to_be_bytes());
-            o.extend_from_slice(&code(formats.of(i)).to_be_bytes());
+            o.extend_from_slice(&format_code(formats.of(i)).to_be_bytes());
         }
     });
 }
 
-fn code(format: Format) -> u16 {
+fn format_code(format: Format) -> u16 {
     match format {
         Format::Text => 0,
         Format::Binary => 1,
@@ -180,8 +180,8 @@ const OID_ARRAY: u32 = 1028;
 pub(super) fn parameter_description(out: &mut Vec<u8>, types: &[SqlType], oids: &[usize]) {
     message(out, b't', |o| {
         o.extend_from_slice(&(types.len() as u16).to_be_bytes());
-        for (at, ty) in types.iter().enumerate() {
-            let oid = if oids.contains(&at) { OID_ARRAY } else { ty.pg_oid() };
+        for (position, ty) in types.iter().enumerate() {
+            let oid = if oids.contains(&position) { OID_ARRAY } else { ty.pg_oid() };
             o.extend_from_slice(&oid.to_be_bytes());
         }
     });
@@ -198,7 +198,7 @@ pub(super) fn data_row<'a>(
     cells: impl Iterator<Item = Cell<'a>>,
     zone: &Zone,
 ) -> Result<()> {
-    let at = begin_message(out, b'D');
+    let length_offset = begin_message(out, b'D');
     out.extend_from_slice(&(columns.len() as u16).to_be_bytes());
     for (i, (cell, column)) in cells.zip(columns).enumerate() {
         let written = if column.is_oid && formats.of(i) == Format::Binary {
@@ -207,11 +207,11 @@ pub(super) fn data_row<'a>(
             write_field(&column.ty, cell, formats.of(i), zone, out)
         };
         if let Err(error) = written {
-            out.truncate(at - 1);
+            out.truncate(length_offset - 1);
             return Err(error);
         }
     }
-    finish_message(out, at)
+    finish_message(out, length_offset)
 }
 
 /// Writes `CopyInResponse` (`G`) or `CopyOutResponse` (`H`). All columns use the same format.
@@ -229,12 +229,12 @@ pub(super) fn copy_response(out: &mut Vec<u8>, tag: u8, columns: usize, format: 
 /// # Errors
 /// 54000 if the row is too large, or any error from encoding it. The partial message is removed from `out`.
 pub(super) fn copy_data(out: &mut Vec<u8>, row: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
-    let at = begin_message(out, b'd');
+    let length_offset = begin_message(out, b'd');
     if let Err(error) = row(out) {
-        out.truncate(at - 1);
+        out.truncate(length_offset - 1);
         return Err(error);
     }
-    finish_message(out, at)
+    finish_message(out, length_offset)
 }
 
 /// The severity of an error response.
@@ -255,7 +255,7 @@ pub(super) fn error(out: &mut Vec<u8>, severity: Severity, error: &Error, contex
         };
         let mut field = |tag: u8, value: &str| {
             o.push(tag);
-            text(o, value);
+            write_cstring(o, value);
         };
         field(b'S', severity);
         field(b'V', severity);
@@ -289,11 +289,11 @@ pub(super) fn notice(out: &mut Vec<u8>, notice: &Notice) {
             [(b'S', notice.severity), (b'V', notice.severity), (b'C', notice.sqlstate), (b'M', notice.message.as_str())]
         {
             o.push(tag);
-            text(o, value);
+            write_cstring(o, value);
         }
         if let Some(hint) = notice.hint {
             o.push(b'H');
-            text(o, hint);
+            write_cstring(o, hint);
         }
         o.push(0);
     });
@@ -314,18 +314,18 @@ mod tests {
 
     #[test]
     fn type_modifiers_match_pg_attribute() {
-        let of = |ty: SqlType| SqlType::Array(Box::new(ty));
-        for (ty, want) in [
+        let array_of = |ty: SqlType| SqlType::Array(Box::new(ty));
+        for (ty, expected) in [
             (SqlType::Int8, (8, -1)),
             (SqlType::Varchar(Some(20)), (-1, 24)),
             (SqlType::Numeric(Some((10, 2))), (-1, (10 << 16 | 2) + 4)),
             (SqlType::Timestamp(None), (8, -1)),
             (SqlType::Timestamp(Some(0)), (8, 0)),
             (SqlType::TimestampTz(Some(3)), (8, 3)),
-            (of(SqlType::Time(Some(2))), (-1, 2)),
-            (of(SqlType::Text), (-1, -1)),
+            (array_of(SqlType::Time(Some(2))), (-1, 2)),
+            (array_of(SqlType::Text), (-1, -1)),
         ] {
-            assert_eq!(size_and_modifier(&ty), want, "{ty}");
+            assert_eq!(size_and_modifier(&ty), expected, "{ty}");
         }
     }
 }

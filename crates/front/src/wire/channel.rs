@@ -8,7 +8,7 @@ use super::frontend::{self, Frame};
 use super::stop::Stop;
 use super::stream::ClientStream;
 use super::threads::ThreadPlacement;
-use crate::access::shutting_down;
+use crate::access::shutdown_error;
 use atoll_model::{Error, ErrorKind};
 use atoll_ports::session::Canceller;
 use bytes::BytesMut;
@@ -72,8 +72,8 @@ impl Channel {
     /// Moves the connection to another thread if that was requested. Called after a message is received or part of a
     /// response is sent.
     async fn migrate_if_requested(&mut self) {
-        if let Some(place) = &self.placement
-            && place.migrate_if_planned().await
+        if let Some(placement) = &self.placement
+            && placement.migrate_if_planned().await
             && let Err(error) = self.io.reregister()
         {
             // No file descriptor was available. The stream still works, with readiness events from its previous thread.
@@ -103,7 +103,7 @@ impl Channel {
             let Channel { shutdown, io, input, limit, received, .. } = self;
             tokio::select! {
                 biased;
-                () = shutdown.as_mut() => return Err(Stop::Fatal(shutting_down())),
+                () = shutdown.as_mut() => return Err(Stop::Fatal(shutdown_error())),
                 read = fill(io, input, *limit, received) => read?,
             }
         }
@@ -120,8 +120,8 @@ impl Channel {
             tokio::select! {
                 biased;
                 read = fill(io, input, *limit, received) => read?,
-                () = canceller.cancelled() => return Err(canceled().into()),
-                () = shutdown.as_mut() => return Err(Stop::Fatal(shutting_down())),
+                () = canceller.cancelled() => return Err(query_canceled_error().into()),
+                () = shutdown.as_mut() => return Err(Stop::Fatal(shutdown_error())),
             }
         }
     }
@@ -199,7 +199,7 @@ impl Channel {
         self.io.write_all(&self.out[..self.due]).await?;
         self.io.flush().await?;
         self.sent.increment(self.due as u64);
-        self.complete_at = self.complete_at.and_then(|at| at.checked_sub(self.due));
+        self.complete_at = self.complete_at.and_then(|offset| offset.checked_sub(self.due));
         self.out.drain(..self.due);
         self.due = 0;
         Ok(())
@@ -233,8 +233,8 @@ impl Channel {
 
     /// Retracts the last CommandComplete after a failed commit. Has no effect if the message was already sent.
     pub(super) fn retract_complete(&mut self) {
-        if let Some(at) = self.complete_at.take() {
-            self.out.truncate(at);
+        if let Some(offset) = self.complete_at.take() {
+            self.out.truncate(offset);
         }
     }
 
@@ -247,14 +247,14 @@ impl Channel {
 /// Reads more input. Returns [`Stop::Disconnected`] at end of stream.
 async fn fill(io: &mut ClientStream, input: &mut BytesMut, limit: usize, received: &Counter) -> Result<(), Stop> {
     // Grow the buffer as data arrives instead of trusting the length in the message header.
-    let wanted = frontend::missing_bytes(input, limit).min(input.len().max(READ_SIZE)).max(READ_SIZE / 2);
-    input.reserve(wanted);
+    let additional = frontend::missing_bytes(input, limit).min(input.len().max(READ_SIZE)).max(READ_SIZE / 2);
+    input.reserve(additional);
     let n = io.read_buf(input).await?;
     received.increment(n as u64);
     if n == 0 { Err(Stop::Disconnected) } else { Ok(()) }
 }
 
-pub(super) fn canceled() -> Error {
+pub(super) fn query_canceled_error() -> Error {
     Error::new(ErrorKind::QueryCanceled, "canceling statement due to user request")
 }
 

@@ -7,11 +7,11 @@
 use super::backend::{self, Severity};
 use super::channel::Channel;
 use super::extended::{Portal, Statement};
-use super::frontend::{Formats, Message, violation};
+use super::frontend::{Formats, Message, protocol_violation};
 use super::stop::Stop;
 use super::threads::ThreadPlacement;
 use super::workers::Workers;
-use crate::access::Access;
+use crate::access::DatabaseAccess;
 use crate::config::Limits;
 use crate::encode::Format;
 use crate::metrics::{StatementKind, StatementMetrics};
@@ -26,7 +26,7 @@ pub(super) struct Connection {
     pub(super) channel: Channel,
     pub(super) session: Box<dyn Session>,
     pub(super) canceller: Arc<Canceller>,
-    pub(super) access: Access,
+    pub(super) access: DatabaseAccess,
     pub(super) workers: Workers,
     pub(super) limits: Arc<Limits>,
     pub(super) metrics: Arc<StatementMetrics>,
@@ -35,9 +35,9 @@ pub(super) struct Connection {
     /// Portals by name. The unnamed portal has the empty name.
     pub(super) portals: HashMap<Box<str>, Portal>,
     /// True if the session has been used since the last sync.
-    pub(super) dirty: bool,
+    pub(super) needs_sync: bool,
     /// True if an extended protocol message has failed. Messages are skipped until the next Sync.
-    pub(super) skipping: bool,
+    pub(super) skip_until_sync: bool,
 }
 
 impl Connection {
@@ -45,28 +45,28 @@ impl Connection {
     pub(super) async fn run(mut self, placement: Arc<ThreadPlacement>) {
         self.channel.placement = Some(placement);
         let stop = loop {
-            if let Err(stop) = self.step().await {
+            if let Err(stop) = self.process_next_message().await {
                 break stop;
             }
         };
         if let Stop::Fatal(error) = stop {
-            self.metrics.error(&error);
+            self.metrics.record_error(&error);
             backend::error(&mut self.channel.out, Severity::Fatal, &error, None);
             self.channel.mark_all_due();
         }
         self.channel.close().await;
     }
 
-    async fn step(&mut self) -> Result<(), Stop> {
+    async fn process_next_message(&mut self) -> Result<(), Stop> {
         let frame = self.channel.next_frame().await?;
-        if self.skipping && !matches!(frame.tag, b'S' | b'X') {
+        if self.skip_until_sync && !matches!(frame.tag, b'S' | b'X') {
             return Ok(());
         }
         let message = match self.wait_for_database(frame.tag).await?.and_then(|()| frame.decode()) {
             Ok(message) => message,
             Err(error) if matches!(frame.tag, b'Q' | b'F') => {
                 self.fail(&error, None);
-                return self.finish(true).await;
+                return self.sync_and_send_ready(true).await;
             }
             Err(error) => {
                 self.fail_extended(&error, None);
@@ -76,8 +76,8 @@ impl Connection {
         match message {
             Message::Query(sql) => self.simple_query(sql).await,
             Message::Sync => {
-                let failed = std::mem::take(&mut self.skipping);
-                self.finish(failed).await
+                let failed = std::mem::take(&mut self.skip_until_sync);
+                self.sync_and_send_ready(failed).await
             }
             Message::Flush => {
                 self.channel.finalize_complete();
@@ -93,10 +93,10 @@ impl Connection {
                         .hint("Call the function with SELECT."),
                     None,
                 );
-                self.finish(true).await
+                self.sync_and_send_ready(true).await
             }
-            Message::Password => Err(Stop::Fatal(violation("unexpected password message"))),
-            extended => match self.extended(extended).await {
+            Message::Password => Err(Stop::Fatal(protocol_violation("unexpected password message"))),
+            extended => match self.handle_extended_message(extended).await {
                 Err(Stop::Failed { error, context }) => {
                     self.fail_extended(&error, context.as_deref());
                     Ok(())
@@ -108,12 +108,13 @@ impl Connection {
 
     /// Waits for the database to become available if the message would start a transaction.
     async fn wait_for_database(&mut self, tag: u8) -> Result<Result<(), Error>, Stop> {
-        let begins = matches!(tag, b'Q' | b'P' | b'B' | b'E') && self.session.status() == TransactionStatus::Idle;
-        if !begins || self.access.is_open() {
+        let starts_transaction =
+            matches!(tag, b'Q' | b'P' | b'B' | b'E') && self.session.status() == TransactionStatus::Idle;
+        if !starts_transaction || self.access.is_available() {
             return Ok(Ok(()));
         }
         let access = self.access.clone();
-        Ok(self.channel.drive(&self.canceller, access.open()).await?.map(drop))
+        Ok(self.channel.drive(&self.canceller, access.wait_for_database()).await?.map(drop))
     }
 
     fn fail_extended(&mut self, error: &Error, context: Option<&str>) {
@@ -121,21 +122,21 @@ impl Connection {
         // Send the error now. A client that uses Flush instead of Sync is waiting for the error, but its Flush will be
         // skipped.
         self.channel.mark_all_due();
-        self.skipping = true;
+        self.skip_until_sync = true;
     }
 
     /// Reports a statement error and fails the current transaction. As in PostgreSQL, this includes errors that do not
     /// reach the engine, such as a malformed parameter or an invalid COPY line.
     fn fail(&mut self, error: &Error, context: Option<&str>) {
         self.session.fail();
-        self.dirty = true;
-        self.report(error, context);
+        self.needs_sync = true;
+        self.write_error(error, context);
     }
 
     /// Writes pending notices, followed by the error.
-    pub(super) fn report(&mut self, error: &Error, context: Option<&str>) {
+    pub(super) fn write_error(&mut self, error: &Error, context: Option<&str>) {
         self.write_notices();
-        self.metrics.error(error);
+        self.metrics.record_error(error);
         self.channel.finalize_complete();
         backend::error(&mut self.channel.out, Severity::Error, error, context);
     }
@@ -152,7 +153,7 @@ impl Connection {
         // A simple query destroys the unnamed statement and portal.
         self.statements.remove("");
         self.portals.remove("");
-        let failed = match self.simple_statements(sql).await {
+        let failed = match self.run_simple_statements(sql).await {
             Ok(()) => false,
             Err(Stop::Failed { error, context }) => {
                 self.fail(&error, context.as_deref());
@@ -160,10 +161,10 @@ impl Connection {
             }
             Err(stop) => return Err(stop),
         };
-        self.finish(failed).await
+        self.sync_and_send_ready(failed).await
     }
 
-    async fn simple_statements(&mut self, sql: &str) -> Result<(), Stop> {
+    async fn run_simple_statements(&mut self, sql: &str) -> Result<(), Stop> {
         let statements = self.session.parse(sql)?;
         if statements.is_empty() {
             backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
@@ -172,20 +173,20 @@ impl Connection {
         for statement in statements {
             let offset = statement_offset(sql, &statement, &mut from);
             self.channel.finalize_complete();
-            self.simple_statement(statement).await.map_err(|stop| shift_error_position(stop, offset))?;
+            self.run_simple_statement(statement).await.map_err(|stop| shift_error_position(stop, offset))?;
         }
         Ok(())
     }
 
-    async fn simple_statement(&mut self, statement: Parsed) -> Result<(), Stop> {
+    async fn run_simple_statement(&mut self, statement: Parsed) -> Result<(), Stop> {
         let started = Instant::now();
-        self.dirty = true;
+        self.needs_sync = true;
         self.canceller.reset();
         let prepared = self.channel.drive(&self.canceller, self.session.prepare(statement, &[])).await??;
         let execution = self.execute(&prepared, Vec::new()).await?;
-        let all = Formats::All(Format::Text);
-        let kind = self.send_result(execution, &all, true).await?;
-        self.metrics.statement(kind, started.elapsed());
+        let text_formats = Formats::All(Format::Text);
+        let kind = self.send_result(execution, &text_formats, true).await?;
+        self.metrics.record_statement(kind, started.elapsed());
         Ok(())
     }
 
@@ -201,7 +202,7 @@ impl Connection {
             && self.session.status() != TransactionStatus::Failed
             && self.statements.remove(name.as_str()).is_some()
         {
-            self.session.name_statement(&name, None);
+            self.session.set_statement_name(&name, None);
             return Ok(Execution::Done { tag: "DEALLOCATE", rows: None });
         }
         let execution = self.channel.drive(&self.canceller, self.session.execute(prepared, params)).await??;
@@ -253,12 +254,12 @@ impl Connection {
     }
 
     /// Ends the implicit transaction and writes ReadyForQuery.
-    async fn finish(&mut self, failed: bool) -> Result<(), Stop> {
-        if std::mem::take(&mut self.dirty) {
-            let done = self.channel.drive(&self.canceller, self.session.sync(failed)).await?;
-            if let Err(error) = done {
+    async fn sync_and_send_ready(&mut self, failed: bool) -> Result<(), Stop> {
+        if std::mem::take(&mut self.needs_sync) {
+            let sync_result = self.channel.drive(&self.canceller, self.session.sync(failed)).await?;
+            if let Err(error) = sync_result {
                 self.channel.retract_complete();
-                self.report(&error, None);
+                self.write_error(&error, None);
             }
             self.write_notices();
             for (name, value) in self.session.changed_settings() {
@@ -279,9 +280,13 @@ impl Connection {
 
 /// Returns the character offset of `statement` in `sql`, which is added to its error positions.
 fn statement_offset(sql: &str, statement: &Parsed, from: &mut usize) -> u32 {
-    let Some(at) = sql.get(*from..).and_then(|rest| rest.find(&*statement.sql)).map(|at| at + *from) else { return 0 };
-    *from = at + statement.sql.len();
-    u32::try_from(sql[..at].chars().count()).unwrap_or(u32::MAX)
+    let Some(byte_offset) =
+        sql.get(*from..).and_then(|rest| rest.find(&*statement.sql)).map(|byte_offset| byte_offset + *from)
+    else {
+        return 0;
+    };
+    *from = byte_offset + statement.sql.len();
+    u32::try_from(sql[..byte_offset].chars().count()).unwrap_or(u32::MAX)
 }
 
 fn shift_error_position(stop: Stop, offset: u32) -> Stop {
@@ -316,7 +321,7 @@ fn deallocate_target(sql: &str) -> Option<String> {
 }
 
 /// Builds the error for exceeding the limit on prepared statements or portals.
-pub(super) fn too_many(objects: &str, limit: usize) -> Error {
+pub(super) fn too_many_objects_error(objects: &str, limit: usize) -> Error {
     Error::new(ErrorKind::ProgramLimit, format!("too many {objects} (limit is {limit})"))
         .hint("Close those that are no longer needed.")
 }
@@ -327,7 +332,7 @@ mod tests {
 
     #[test]
     fn parses_deallocate_statement_name() {
-        for (sql, want) in [
+        for (sql, expected) in [
             ("DEALLOCATE a", Some("a")),
             ("deallocate prepare \"_pg3_0\" ;", Some("_pg3_0")),
             ("DEALLOCATE Abc", Some("abc")),
@@ -335,7 +340,7 @@ mod tests {
             ("SELECT 1", None),
             ("", None),
         ] {
-            assert_eq!(deallocate_target(sql).as_deref(), want, "{sql}");
+            assert_eq!(deallocate_target(sql).as_deref(), expected, "{sql}");
         }
     }
 }

@@ -59,9 +59,9 @@ impl CopyPipeline {
     pub(super) async fn drain(&mut self) -> Result<(), Stop> {
         // Clear the task only after it has finished, so that this method is cancel-safe.
         let Some(task) = self.task.as_mut() else { return Ok(()) };
-        let ended = task.await;
+        let joined = task.await;
         self.task = None;
-        let (sink, result) = ended.map_err(|_| task_failed())?;
+        let (sink, result) = joined.map_err(|_| task_failed())?;
         self.sink = Some(sink);
         result.map_err(|error| Stop::Failed { error, context: Some(std::mem::take(&mut self.context)) })
     }

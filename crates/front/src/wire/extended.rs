@@ -4,8 +4,8 @@
 //! rebound, or its transaction ends. The numbers of statements and portals are limited.
 
 use super::backend;
-use super::connection::{Connection, too_many};
-use super::frontend::{Bind, Formats, Message, Target, violation};
+use super::connection::{Connection, too_many_objects_error};
+use super::frontend::{Bind, Formats, Message, Target, protocol_violation};
 use super::results::{Cursor, Progress};
 use super::stop::Stop;
 use crate::encode::Format;
@@ -23,21 +23,21 @@ pub(super) enum Statement {
     Empty,
     /// A prepared statement, and the 0-based positions of the parameters declared with [unsupported
     /// types](params::is_unsupported_oid).
-    Bound(Arc<Prepared>, Arc<[usize]>),
+    Prepared(Arc<Prepared>, Arc<[usize]>),
 }
 
 impl Statement {
     fn param_types(&self) -> &[SqlType] {
         match self {
             Statement::Empty => &[],
-            Statement::Bound(prepared, _) => &prepared.param_types,
+            Statement::Prepared(prepared, _) => &prepared.param_types,
         }
     }
 
     fn oid_params(&self) -> &[usize] {
         match self {
             Statement::Empty => &[],
-            Statement::Bound(prepared, _) => &prepared.oid_params,
+            Statement::Prepared(prepared, _) => &prepared.oid_params,
         }
     }
 }
@@ -46,10 +46,10 @@ impl Statement {
 pub(super) struct Portal {
     statement: Statement,
     formats: Formats,
-    state: State,
+    state: PortalState,
 }
 
-enum State {
+enum PortalState {
     /// Not executed yet.
     Bound(Vec<Value>),
     /// Executed. Holds the remaining rows.
@@ -59,7 +59,7 @@ enum State {
 }
 
 impl Connection {
-    pub(super) async fn extended(&mut self, message: Message<'_>) -> Result<(), Stop> {
+    pub(super) async fn handle_extended_message(&mut self, message: Message<'_>) -> Result<(), Stop> {
         match message {
             Message::Parse { name, sql, types } => self.parse(name, sql, &types).await,
             Message::Bind(bind) => self.bind(bind),
@@ -69,7 +69,7 @@ impl Connection {
                 match target {
                     Target::Statement => {
                         self.statements.remove(name);
-                        self.session.name_statement(name, None);
+                        self.session.set_statement_name(name, None);
                     }
                     Target::Portal => drop(self.portals.remove(name)),
                 }
@@ -78,7 +78,7 @@ impl Connection {
                 Ok(())
             }
             // The caller handles all other messages.
-            _ => Err(violation("unexpected message").into()),
+            _ => Err(protocol_violation("unexpected message").into()),
         }
     }
 
@@ -91,28 +91,29 @@ impl Connection {
             return Err(Error::new(ErrorKind::DuplicatePrepared, message).into());
         }
         if self.statements.len() >= self.limits.max_statements {
-            return Err(too_many("prepared statements", self.limits.max_statements).into());
+            return Err(too_many_objects_error("prepared statements", self.limits.max_statements).into());
         }
         let mut parsed = self.session.parse(sql)?.into_iter();
         let statement = match (parsed.next(), parsed.next()) {
             (None, _) => Statement::Empty,
             (Some(parsed), None) => {
-                let unsupported = (0..types.len()).filter(|at| params::is_unsupported_oid(types[*at])).collect();
+                let unsupported =
+                    (0..types.len()).filter(|position| params::is_unsupported_oid(types[*position])).collect();
                 let types: Vec<_> = types.iter().map(|oid| params::declared_type(*oid)).collect();
-                self.dirty = true;
+                self.needs_sync = true;
                 self.canceller.reset();
                 let prepared = self.channel.drive(&self.canceller, self.session.prepare(parsed, &types)).await??;
-                Statement::Bound(prepared, unsupported)
+                Statement::Prepared(prepared, unsupported)
             }
             (Some(_), Some(_)) => {
                 let message = "cannot insert multiple commands into a prepared statement";
                 return Err(Error::new(ErrorKind::Syntax, message).into());
             }
         };
-        if let Statement::Bound(prepared, _) = &statement
+        if let Statement::Prepared(prepared, _) = &statement
             && !name.is_empty()
         {
-            self.session.name_statement(name, Some(prepared));
+            self.session.set_statement_name(name, Some(prepared));
         }
         self.statements.insert(name.into(), statement);
         backend::bodyless_message(&mut self.channel.out, backend::PARSE_COMPLETE);
@@ -135,7 +136,7 @@ impl Connection {
         let statement = self.statement(bind.statement)?.clone();
         let types = statement.param_types();
         if bind.values.len() != types.len() {
-            return Err(violation(format!(
+            return Err(protocol_violation(format!(
                 "bind message supplies {} parameters, but prepared statement \"{}\" requires {}",
                 bind.values.len(),
                 bind.statement,
@@ -143,19 +144,19 @@ impl Connection {
             ))
             .into());
         }
-        if !bind.formats.fits(types.len()) {
-            return Err(violation(format!(
+        if !bind.formats.matches_count(types.len()) {
+            return Err(protocol_violation(format!(
                 "bind message has {} parameter formats but {} parameters",
                 bind.formats.len(),
                 types.len()
             ))
             .into());
         }
-        if let Statement::Bound(prepared, _) = &statement
+        if let Statement::Prepared(prepared, _) = &statement
             && !prepared.columns.is_empty()
-            && !bind.result_formats.fits(prepared.columns.len())
+            && !bind.result_formats.matches_count(prepared.columns.len())
         {
-            return Err(violation(format!(
+            return Err(protocol_violation(format!(
                 "bind message has {} result formats but query has {} columns",
                 bind.result_formats.len(),
                 prepared.columns.len()
@@ -167,7 +168,7 @@ impl Connection {
         let values: Result<Vec<Value>, Stop> = (bind.values.iter().zip(types).enumerate())
             .map(|(i, (bytes, ty))| {
                 let format = bind.formats.of(i);
-                let unsupported = matches!(&statement, Statement::Bound(_, unsupported) if unsupported.contains(&i));
+                let unsupported = matches!(&statement, Statement::Prepared(_, unsupported) if unsupported.contains(&i));
                 // Decoding the binary data as text would produce a different value than the client sent.
                 let value = if unsupported && format == Format::Binary && *ty == SqlType::Text && bytes.is_some() {
                     Err(Error::unsupported("binary format is not supported for the type of this parameter")
@@ -175,16 +176,16 @@ impl Connection {
                 } else {
                     params::decode_parameter(ty, format, *bytes, &zone).and_then(|value| budget.admit(value))
                 };
-                value.map_err(|error| Stop::Failed { error, context: Some(context(bind.portal, i)) })
+                value.map_err(|error| Stop::Failed { error, context: Some(parameter_context(bind.portal, i)) })
             })
             .collect();
-        let state = State::Bound(values?);
+        let state = PortalState::Bound(values?);
         if !bind.portal.is_empty() && self.portals.contains_key(bind.portal) {
             let message = format!("cursor \"{}\" already exists", bind.portal);
             return Err(Error::new(ErrorKind::DuplicateCursor, message).into());
         }
         if self.portals.len() >= self.limits.max_portals && !self.portals.contains_key(bind.portal) {
-            return Err(too_many("portals", self.limits.max_portals).into());
+            return Err(too_many_objects_error("portals", self.limits.max_portals).into());
         }
         let portal = Portal { statement, formats: bind.result_formats, state };
         match self.portals.get_mut(bind.portal) {
@@ -214,7 +215,7 @@ impl Connection {
             }
         };
         match &statement {
-            Statement::Bound(prepared, _) if prepared.returns_rows => {
+            Statement::Prepared(prepared, _) if prepared.returns_rows => {
                 backend::row_description(&mut self.channel.out, &prepared.columns, formats);
             }
             _ => backend::bodyless_message(&mut self.channel.out, backend::NO_DATA),
@@ -227,51 +228,53 @@ impl Connection {
         let started = Instant::now();
         // Remove the portal while it runs, so that an error cannot leave a partially read portal behind.
         let mut portal = self.portals.remove(name).ok_or_else(|| no_portal(name))?;
-        let state = std::mem::replace(&mut portal.state, State::Done);
+        let state = std::mem::replace(&mut portal.state, PortalState::Done);
         let (statement, formats) = (&portal.statement, &portal.formats);
-        self.dirty = true;
+        self.needs_sync = true;
         self.canceller.reset();
         let (kind, cursor) = match (state, statement) {
-            (State::Done, _) => {
+            (PortalState::Done, _) => {
                 let message = format!("portal \"{name}\" cannot be run");
                 return Err(Error::new(ErrorKind::NotInPrerequisiteState, message).into());
             }
-            (State::Open(cursor), _) => (StatementKind::from_tag(cursor.tag), Some(cursor)),
-            (State::Bound(_), Statement::Empty) => {
+            (PortalState::Open(cursor), _) => (StatementKind::from_tag(cursor.tag), Some(cursor)),
+            (PortalState::Bound(_), Statement::Empty) => {
                 backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
                 (StatementKind::Other, None)
             }
-            (State::Bound(values), Statement::Bound(prepared, _)) => match self.execute(prepared, values).await? {
-                Execution::Empty => {
-                    backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
-                    (StatementKind::Other, None)
+            (PortalState::Bound(values), Statement::Prepared(prepared, _)) => {
+                match self.execute(prepared, values).await? {
+                    Execution::Empty => {
+                        backend::bodyless_message(&mut self.channel.out, backend::EMPTY_QUERY);
+                        (StatementKind::Other, None)
+                    }
+                    Execution::Done { tag, rows } => {
+                        self.channel.complete(tag, rows);
+                        (StatementKind::from_tag(tag), None)
+                    }
+                    Execution::CopyIn(copy) => (self.copy_in(*copy).await?, None),
+                    Execution::CopyOut { options, columns, schema: _, stream } => {
+                        (self.copy_out(&options, &columns, stream).await?, None)
+                    }
+                    Execution::Batches { columns, stream, tag, .. } => {
+                        (StatementKind::from_tag(tag), Some(Cursor::batches(columns, stream, tag)))
+                    }
+                    Execution::Rows { columns, rows, tag } => {
+                        (StatementKind::from_tag(tag), Some(Cursor::rows(columns, rows, tag)))
+                    }
                 }
-                Execution::Done { tag, rows } => {
-                    self.channel.complete(tag, rows);
-                    (StatementKind::from_tag(tag), None)
-                }
-                Execution::CopyIn(copy) => (self.copy_in(*copy).await?, None),
-                Execution::CopyOut { options, columns, schema: _, stream } => {
-                    (self.copy_out(&options, &columns, stream).await?, None)
-                }
-                Execution::Batches { columns, stream, tag, .. } => {
-                    (StatementKind::from_tag(tag), Some(Cursor::batches(columns, stream, tag)))
-                }
-                Execution::Rows { columns, rows, tag } => {
-                    (StatementKind::from_tag(tag), Some(Cursor::rows(columns, rows, tag)))
-                }
-            },
+            }
         };
         if let Some(mut cursor) = cursor {
             let progress = self.fetch(&mut cursor, formats, max_rows).await?;
             // Drop a finished cursor to release its engine resources. Executing the portal again returns no rows.
-            portal.state = State::Open(match progress {
+            portal.state = PortalState::Open(match progress {
                 Progress::Suspended => cursor,
                 Progress::Finished => Cursor::rows(cursor.columns, Vec::new(), cursor.tag),
             });
         }
         self.portals.insert(name.into(), portal);
-        self.metrics.statement(kind, started.elapsed());
+        self.metrics.record_statement(kind, started.elapsed());
         Ok(())
     }
 }
@@ -280,7 +283,7 @@ fn no_portal(name: &str) -> Error {
     Error::new(ErrorKind::InvalidCursorName, format!("portal \"{name}\" does not exist"))
 }
 
-fn context(portal: &str, index: usize) -> String {
+fn parameter_context(portal: &str, index: usize) -> String {
     if portal.is_empty() {
         format!("unnamed portal parameter ${}", index + 1)
     } else {

@@ -10,7 +10,7 @@ use atoll_model::{Error, ErrorKind, Result};
 use bytes::{Buf, Bytes, BytesMut};
 
 /// Builds a protocol violation error (08P01).
-pub(crate) fn violation(message: impl Into<String>) -> Error {
+pub(crate) fn protocol_violation(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::ProtocolViolation, message.into())
 }
 
@@ -28,7 +28,7 @@ pub(crate) struct Frame {
 pub(crate) fn frame(buffer: &mut BytesMut, limit: usize) -> Result<Option<Frame>> {
     let &[tag, a, b, c, d, ..] = &buffer[..] else { return Ok(None) };
     if !is_frontend_tag(tag) {
-        return Err(violation(format!("invalid frontend message type {tag}")));
+        return Err(protocol_violation(format!("invalid frontend message type {tag}")));
     }
     let len = body_length([a, b, c, d], limit)?;
     if buffer.len() < 5 + len {
@@ -44,9 +44,10 @@ pub(crate) fn frame(buffer: &mut BytesMut, limit: usize) -> Result<Option<Frame>
 /// See [`frame`].
 pub(crate) fn startup_packet(buffer: &mut BytesMut) -> Result<Option<Bytes>> {
     /// PostgreSQL's `MAX_STARTUP_PACKET_LENGTH`.
-    const LIMIT: usize = 10_000;
+    const MAX_STARTUP_PACKET_BYTES: usize = 10_000;
     let &[a, b, c, d, ..] = &buffer[..] else { return Ok(None) };
-    let len = body_length([a, b, c, d], LIMIT).map_err(|_| violation("invalid length of startup packet"))?;
+    let len = body_length([a, b, c, d], MAX_STARTUP_PACKET_BYTES)
+        .map_err(|_| protocol_violation("invalid length of startup packet"))?;
     if buffer.len() < 4 + len {
         return Ok(None);
     }
@@ -67,8 +68,10 @@ pub(crate) fn missing_bytes(buffer: &BytesMut, limit: usize) -> usize {
 /// Validates a length field and returns the body length. The field includes its own four bytes.
 fn body_length(field: [u8; 4], limit: usize) -> Result<usize> {
     let len = i32::from_be_bytes(field);
-    let body =
-        usize::try_from(len).ok().and_then(|n| n.checked_sub(4)).ok_or_else(|| violation("invalid message length"))?;
+    let body = usize::try_from(len)
+        .ok()
+        .and_then(|n| n.checked_sub(4))
+        .ok_or_else(|| protocol_violation("invalid message length"))?;
     if body > limit {
         return Err(Error::new(
             ErrorKind::ProgramLimit,
@@ -144,7 +147,7 @@ impl Formats {
     }
 
     /// Returns true if the codes cover exactly `count` values.
-    pub(crate) fn fits(&self, count: usize) -> bool {
+    pub(crate) fn matches_count(&self, count: usize) -> bool {
         match self {
             Formats::All(_) => true,
             Formats::Each(formats) => formats.len() == count,
@@ -172,7 +175,7 @@ impl<'a> Fields<'a> {
 
     pub(crate) fn take(&mut self, n: usize) -> Result<&'a [u8]> {
         let (head, tail) =
-            self.rest.split_at_checked(n).ok_or_else(|| violation("insufficient data left in message"))?;
+            self.rest.split_at_checked(n).ok_or_else(|| protocol_violation("insufficient data left in message"))?;
         self.rest = tail;
         Ok(head)
     }
@@ -193,7 +196,7 @@ impl<'a> Fields<'a> {
 
     /// Reads a NUL-terminated string.
     pub(crate) fn text(&mut self) -> Result<&'a str> {
-        let end = memchr::memchr(0, self.rest).ok_or_else(|| violation("invalid string in message"))?;
+        let end = memchr::memchr(0, self.rest).ok_or_else(|| protocol_violation("invalid string in message"))?;
         let text = self.take(end)?;
         self.take(1)?;
         utf8(text)
@@ -226,12 +229,12 @@ impl<'a> Fields<'a> {
         match self.u8()? {
             b'S' => Ok(Target::Statement),
             b'P' => Ok(Target::Portal),
-            other => Err(violation(format!("invalid message subtype {other}"))),
+            other => Err(protocol_violation(format!("invalid message subtype {other}"))),
         }
     }
 
     fn end<T>(self, message: T) -> Result<T> {
-        if self.is_empty() { Ok(message) } else { Err(violation("invalid message format")) }
+        if self.is_empty() { Ok(message) } else { Err(protocol_violation("invalid message format")) }
     }
 }
 
@@ -242,54 +245,57 @@ impl Frame {
     /// 08P01, 22021 or 22023. The stream remains usable.
     pub(crate) fn decode(&self) -> Result<Message<'_>> {
         let mut fields = Fields::new(&self.body);
-        let message = match self.tag {
-            b'Q' => Message::Query(fields.text()?),
-            b'P' => {
-                let (name, sql) = (fields.text()?, fields.text()?);
-                let count = usize::from(fields.u16()?);
-                let types = fields.take(count * 4)?;
-                let types = types.chunks_exact(4).map(|b| u32::from_be_bytes([b[0], b[1], b[2], b[3]])).collect();
-                Message::Parse { name, sql, types }
-            }
-            b'B' => {
-                let (portal, statement) = (fields.text()?, fields.text()?);
-                let formats = fields.formats()?;
-                let count = usize::from(fields.u16()?);
-                // Each value takes at least four bytes.
-                let mut values = Vec::with_capacity(count.min(self.body.len() / 4));
-                for _ in 0..count {
-                    values.push(match fields.i32()? {
-                        -1 => None,
-                        n => Some(fields.take(usize::try_from(n).map_err(|_| violation("invalid parameter length"))?)?),
-                    });
+        let message =
+            match self.tag {
+                b'Q' => Message::Query(fields.text()?),
+                b'P' => {
+                    let (name, sql) = (fields.text()?, fields.text()?);
+                    let count = usize::from(fields.u16()?);
+                    let types = fields.take(count * 4)?;
+                    let types = types.chunks_exact(4).map(|b| u32::from_be_bytes([b[0], b[1], b[2], b[3]])).collect();
+                    Message::Parse { name, sql, types }
                 }
-                let result_formats = fields.formats()?;
-                Message::Bind(Bind { portal, statement, formats, values, result_formats })
-            }
-            b'D' => Message::Describe(fields.target()?, fields.text()?),
-            b'C' => Message::Close(fields.target()?, fields.text()?),
-            b'E' => {
-                let portal = fields.text()?;
-                // As in PostgreSQL, zero or a negative number means no limit.
-                let max_rows = usize::try_from(fields.i32()?).unwrap_or(0);
-                Message::Execute { portal, max_rows }
-            }
-            b'H' => Message::Flush,
-            b'S' => Message::Sync,
-            b'X' => Message::Terminate,
-            b'd' => Message::CopyData(fields.rest()),
-            b'c' => Message::CopyDone,
-            b'f' => Message::CopyFail(fields.text()?),
-            b'p' => {
-                fields.rest();
-                Message::Password
-            }
-            b'F' => {
-                fields.rest();
-                Message::FunctionCall
-            }
-            other => return Err(violation(format!("invalid frontend message type {other}"))),
-        };
+                b'B' => {
+                    let (portal, statement) = (fields.text()?, fields.text()?);
+                    let formats = fields.formats()?;
+                    let count = usize::from(fields.u16()?);
+                    // Each value takes at least four bytes.
+                    let mut values = Vec::with_capacity(count.min(self.body.len() / 4));
+                    for _ in 0..count {
+                        values.push(match fields.i32()? {
+                            -1 => None,
+                            n => Some(fields.take(
+                                usize::try_from(n).map_err(|_| protocol_violation("invalid parameter length"))?,
+                            )?),
+                        });
+                    }
+                    let result_formats = fields.formats()?;
+                    Message::Bind(Bind { portal, statement, formats, values, result_formats })
+                }
+                b'D' => Message::Describe(fields.target()?, fields.text()?),
+                b'C' => Message::Close(fields.target()?, fields.text()?),
+                b'E' => {
+                    let portal = fields.text()?;
+                    // As in PostgreSQL, zero or a negative number means no limit.
+                    let max_rows = usize::try_from(fields.i32()?).unwrap_or(0);
+                    Message::Execute { portal, max_rows }
+                }
+                b'H' => Message::Flush,
+                b'S' => Message::Sync,
+                b'X' => Message::Terminate,
+                b'd' => Message::CopyData(fields.rest()),
+                b'c' => Message::CopyDone,
+                b'f' => Message::CopyFail(fields.text()?),
+                b'p' => {
+                    fields.rest();
+                    Message::Password
+                }
+                b'F' => {
+                    fields.rest();
+                    Message::FunctionCall
+                }
+                other => return Err(protocol_violation(format!("invalid frontend message type {other}"))),
+            };
         fields.end(message)
     }
 }
@@ -321,26 +327,26 @@ mod tests {
         fn arbitrary_bodies_do_not_panic(
             tag in prop::sample::select(&b"BCDEFHPQSXcdfp"[..]),
             body in prop::collection::vec(prop_oneof![Just(0u8), Just(1), Just(0xff), any::<u8>()], 0..128),
-            cut in 0usize..140,
+            split_at in 0usize..140,
         ) {
             let mut bytes = vec![tag];
             bytes.extend((body.len() as i32 + 4).to_be_bytes());
             bytes.extend(&body);
             drain(&bytes);
-            drain(&bytes[..cut.min(bytes.len())]);
+            drain(&bytes[..split_at.min(bytes.len())]);
         }
 
         /// A frame decodes identically whether it arrives in one chunk or two.
         #[test]
-        fn frames_do_not_depend_on_chunks(body in prop::collection::vec(any::<u8>(), 0..64), cut in 0usize..70) {
+        fn frames_do_not_depend_on_chunks(body in prop::collection::vec(any::<u8>(), 0..64), split_at in 0usize..70) {
             let mut bytes = vec![b'd'];
             bytes.extend((body.len() as i32 + 4).to_be_bytes());
             bytes.extend(&body);
-            let cut = cut.min(bytes.len());
-            let mut buffer = BytesMut::from(&bytes[..cut]);
-            if cut < bytes.len() {
+            let split_at = split_at.min(bytes.len());
+            let mut buffer = BytesMut::from(&bytes[..split_at]);
+            if split_at < bytes.len() {
                 prop_assert!(matches!(frame(&mut buffer, 1 << 20), Ok(None)));
-                buffer.extend_from_slice(&bytes[cut..]);
+                buffer.extend_from_slice(&bytes[split_at..]);
             }
             let whole = frame(&mut buffer, 1 << 20).ok().flatten().map(|f| f.body.to_vec());
             prop_assert_eq!(whole, Some(body));

@@ -5,7 +5,7 @@
 //! finding can be pasted into a test unchanged. A property fails by panicking.
 
 use super::frontend::{Bind, Formats, Frame, Message, Target, frame, missing_bytes, startup_packet};
-use super::startup::parameters;
+use super::startup::parse_startup_parameters;
 use crate::cells::Cell;
 use crate::encode::{Format, write_binary};
 use crate::params::decode;
@@ -13,7 +13,7 @@ use atoll_model::{Error, ErrorKind, SqlType, Zone, text};
 use bytes::BytesMut;
 
 /// The message size limit used by these properties.
-const LIMIT: usize = 1 << 16;
+const MAX_MESSAGE_BYTES: usize = 1 << 16;
 
 /// Derives random choices from input bytes. Yields zeros, the simplest choices, once the input is exhausted.
 struct ChoiceSource<'a>(&'a [u8]);
@@ -45,20 +45,20 @@ impl ChoiceSource<'_> {
     /// Applies random corruptions to `bytes`.
     fn corrupt(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.below(3) {
-            let at = usize::from(u16::from_be_bytes(self.array())) % (bytes.len() + 1);
+            let position = usize::from(u16::from_be_bytes(self.array())) % (bytes.len() + 1);
             match self.below(6) {
-                0 if at < bytes.len() => bytes[at] ^= 1 << self.below(8),
-                1 if at < bytes.len() => bytes[at] = self.byte(),
+                0 if position < bytes.len() => bytes[position] ^= 1 << self.below(8),
+                1 if position < bytes.len() => bytes[position] = self.byte(),
                 // This may hit a length or count field.
-                2 if at < bytes.len() => bytes[at] = 0xff,
-                3 => bytes.truncate(at),
+                2 if position < bytes.len() => bytes[position] = 0xff,
+                3 => bytes.truncate(position),
                 4 => {
                     let new = self.bytes(9);
-                    bytes.splice(at..at, new);
+                    bytes.splice(position..position, new);
                 }
                 _ => {
-                    let end = (at + self.below(9)).min(bytes.len());
-                    bytes.drain(at..end);
+                    let end = (position + self.below(9)).min(bytes.len());
+                    bytes.drain(position..end);
                 }
             }
         }
@@ -125,14 +125,14 @@ pub fn messages(data: &[u8]) {
     if !matches!(tag, b'd' | b'p' | b'F') {
         let longer = [&body[..], &[0]].concat();
         let parts = (0..body.len()).map(|end| &body[..end]);
-        for wrong in parts.chain([&longer[..]]) {
-            let frame = Frame { tag, body: wrong.to_vec().into() };
+        for invalid_body in parts.chain([&longer[..]]) {
+            let frame = Frame { tag, body: invalid_body.to_vec().into() };
             let kind = frame.decode().map_err(|error| error.kind()).err();
             assert_eq!(
                 kind,
                 Some(ErrorKind::ProtocolViolation),
                 "{} of {} bytes of {expected}",
-                wrong.len(),
+                invalid_body.len(),
                 body.len()
             );
         }
@@ -141,12 +141,12 @@ pub fn messages(data: &[u8]) {
     let mut corrupted = body;
     source.corrupt(&mut corrupted);
     let mut buffer = BytesMut::from(&[framed(tag, &corrupted), framed(b'S', &[])].concat()[..]);
-    let first = frame(&mut buffer, LIMIT).expect("valid frame").expect("complete frame");
+    let first = frame(&mut buffer, MAX_MESSAGE_BYTES).expect("valid frame").expect("complete frame");
     assert_eq!(&first.body[..], &corrupted[..]);
     if let Err(error) = first.decode() {
         assert!(is_recoverable_error(&error), "{error:?}");
     }
-    let second = frame(&mut buffer, LIMIT).expect("valid frame").expect("complete frame");
+    let second = frame(&mut buffer, MAX_MESSAGE_BYTES).expect("valid frame").expect("complete frame");
     assert!(matches!(second.decode(), Ok(Message::Sync)) && buffer.is_empty());
 }
 
@@ -166,10 +166,10 @@ fn message(source: &mut ChoiceSource<'_>) -> (u8, Vec<u8>, String) {
             (b'P', body, expect(Message::Parse { name: &name, sql: &other, types }))
         }
         2..5 => {
-            let (given, wanted) = (source.formats(), source.formats());
+            let (param_formats, result_formats) = (source.formats(), source.formats());
             let values: Vec<Option<Vec<u8>>> =
                 (0..source.below(5)).map(|_| (source.below(4) > 0).then(|| source.bytes(9))).collect();
-            let body = body.text(&name).text(&other).formats(&given).short(values.len());
+            let body = body.text(&name).text(&other).formats(&param_formats).short(values.len());
             let body = values.iter().fold(body, |body, value| match value {
                 None => body.int(-1),
                 Some(value) => body.int(value.len() as i32).raw(value),
@@ -177,11 +177,11 @@ fn message(source: &mut ChoiceSource<'_>) -> (u8, Vec<u8>, String) {
             let bind = Bind {
                 portal: &name,
                 statement: &other,
-                formats: formats(&given),
+                formats: formats(&param_formats),
                 values: values.iter().map(Option::as_deref).collect(),
-                result_formats: formats(&wanted),
+                result_formats: formats(&result_formats),
             };
-            (b'B', body.formats(&wanted), expect(Message::Bind(bind)))
+            (b'B', body.formats(&result_formats), expect(Message::Bind(bind)))
         }
         5 => {
             let (letter, target) = target(source);
@@ -237,29 +237,29 @@ pub fn stream(data: &[u8]) {
 /// Splits `bytes` into frames, feeding it in chunks of the given sizes. Also returns the error that ends the stream, if
 /// any.
 fn frames(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<u8>>, Option<ErrorKind>) {
-    let (mut buffer, mut found, mut taken, mut rest) = (BytesMut::new(), vec![], 0, bytes);
+    let (mut buffer, mut decoded_frames, mut consumed, mut rest) = (BytesMut::new(), vec![], 0, bytes);
     let mut sizes = sizes.iter().cycle();
     loop {
-        match frame(&mut buffer, LIMIT) {
+        match frame(&mut buffer, MAX_MESSAGE_BYTES) {
             Err(error) => {
                 let kind = error.kind();
                 assert!(matches!(kind, ErrorKind::ProtocolViolation | ErrorKind::ProgramLimit));
-                return (found, Some(kind));
+                return (decoded_frames, Some(kind));
             }
             Ok(Some(frame)) => {
                 let all = framed(frame.tag, &frame.body);
-                assert_eq!(bytes[taken..taken + all.len()], all);
-                taken += all.len();
+                assert_eq!(bytes[consumed..consumed + all.len()], all);
+                consumed += all.len();
                 if let Err(error) = frame.decode() {
                     assert!(is_recoverable_error(&error), "{error:?}");
                 }
-                found.push(all);
+                decoded_frames.push(all);
             }
             Ok(None) => {
-                let lacking = missing_bytes(&buffer, LIMIT);
-                assert!(lacking <= LIMIT + 5 && (lacking > 0 || buffer.len() < 5));
+                let missing = missing_bytes(&buffer, MAX_MESSAGE_BYTES);
+                assert!(missing <= MAX_MESSAGE_BYTES + 5 && (missing > 0 || buffer.len() < 5));
                 if rest.is_empty() {
-                    return (found, None);
+                    return (decoded_frames, None);
                 }
                 let piece = sizes.next().copied().unwrap_or(1).min(rest.len());
                 buffer.extend_from_slice(&rest[..piece]);
@@ -274,14 +274,14 @@ fn frames(bytes: &[u8], sizes: &[usize]) -> (Vec<Vec<u8>>, Option<ErrorKind>) {
 pub fn startup(data: &[u8]) {
     let mut source = ChoiceSource(data);
     let settings: Vec<(String, String)> =
-        (0..source.below(4)).map(|at| (format!("s{at}{}", source.text()), source.text())).collect();
+        (0..source.below(4)).map(|index| (format!("s{index}{}", source.text()), source.text())).collect();
     let mut body = Body::default().int(3 << 16).text("user").text("x");
     for (name, value) in &settings {
         body = body.text(name).text(value);
     }
     let body = body.raw(&[0]).0;
-    let (found, unknown) = parameters(&body[4..]).expect("valid packet");
-    assert_eq!((found.user.as_str(), found.settings, unknown), ("x", settings, vec![]));
+    let (parsed, unknown) = parse_startup_parameters(&body[4..]).expect("valid packet");
+    assert_eq!((parsed.user.as_str(), parsed.settings, unknown), ("x", settings, vec![]));
 
     let mut corrupted = [&(body.len() as i32 + 4).to_be_bytes()[..], &body].concat();
     source.corrupt(&mut corrupted);
@@ -290,7 +290,8 @@ pub fn startup(data: &[u8]) {
         match startup_packet(&mut buffer) {
             Ok(Some(packet)) => {
                 assert_eq!(4 + packet.len() + buffer.len(), bytes.len());
-                let kind = packet.get(4..).and_then(|rest| parameters(rest).err()).map(|error| error.kind());
+                let kind =
+                    packet.get(4..).and_then(|rest| parse_startup_parameters(rest).err()).map(|error| error.kind());
                 assert!(matches!(
                     kind,
                     None | Some(
@@ -385,18 +386,18 @@ fn check_parameter(ty: &SqlType, bytes: &[u8]) {
                 continue;
             }
         };
-        let shown = text::to_text(ty, &value);
-        let again = decode(ty, Format::Text, Some(shown.as_bytes()), &Zone::UTC);
+        let formatted = text::to_text(ty, &value);
+        let again = decode(ty, Format::Text, Some(formatted.as_bytes()), &Zone::UTC);
         assert!(
-            again.as_ref().is_ok_and(|again| same(again, &value)),
-            "{ty}: {value:?} formatted as {shown} decodes to {again:?}"
+            again.as_ref().is_ok_and(|again| values_equal(again, &value)),
+            "{ty}: {value:?} formatted as {formatted} decodes to {again:?}"
         );
         let mut out = vec![];
         match write_binary(ty, Cell::from(&value), &mut out) {
             Ok(()) => {
                 let again = decode(ty, Format::Binary, Some(&out), &Zone::UTC);
                 assert!(
-                    again.as_ref().is_ok_and(|again| same(again, &value)),
+                    again.as_ref().is_ok_and(|again| values_equal(again, &value)),
                     "{ty}: {value:?} in binary format decodes to {again:?}"
                 );
             }
@@ -407,12 +408,12 @@ fn check_parameter(ty: &SqlType, bytes: &[u8]) {
 }
 
 /// Compares values, treating NaN as equal to NaN.
-fn same(a: &atoll_model::Value, b: &atoll_model::Value) -> bool {
+fn values_equal(a: &atoll_model::Value, b: &atoll_model::Value) -> bool {
     use atoll_model::Value::{Array, Float4, Float8};
     match (a, b) {
         (Float4(a), Float4(b)) => a == b || (a.is_nan() && b.is_nan()),
         (Float8(a), Float8(b)) => a == b || (a.is_nan() && b.is_nan()),
-        (Array(a), Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),
+        (Array(a), Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| values_equal(a, b)),
         _ => a == b,
     }
 }

@@ -4,10 +4,10 @@
 //! to the client.
 
 use super::backend;
-use super::channel::canceled;
+use super::channel::query_canceled_error;
 use super::connection::Connection;
 use super::copy_pipeline::CopyPipeline;
-use super::frontend::{Formats, Message, violation};
+use super::frontend::{Formats, Message, protocol_violation};
 use super::stop::Stop;
 use crate::cells::{Cell, Column, columns_of};
 use crate::copy::{Decoder, encode};
@@ -51,7 +51,7 @@ async fn next_batch(stream: &mut BatchStream, canceller: &Canceller) -> Option<R
     tokio::select! {
         biased;
         batch = stream.next() => batch,
-        () = canceller.cancelled() => Some(Err(canceled())),
+        () = canceller.cancelled() => Some(Err(query_canceled_error())),
     }
 }
 
@@ -103,12 +103,12 @@ impl Connection {
                     sent += 1;
                     self.channel.send_if_large().await?;
                     if self.canceller.is_cancelled() {
-                        return Err(canceled().into());
+                        return Err(query_canceled_error().into());
                     }
                 }
             }
         }
-        self.metrics.rows(sent as u64);
+        self.metrics.record_rows(sent as u64);
         if sent == limit {
             backend::bodyless_message(&mut self.channel.out, backend::PORTAL_SUSPENDED);
             return Ok(Progress::Suspended);
@@ -126,7 +126,7 @@ impl Connection {
     ) -> Result<StatementKind, Stop> {
         let rows = self.copy_out_rows(options, columns, &mut stream).await?;
         backend::bodyless_message(&mut self.channel.out, backend::COPY_DONE);
-        self.metrics.rows(rows);
+        self.metrics.record_rows(rows);
         self.channel.complete("COPY", Some(rows));
         Ok(StatementKind::Copy)
     }
@@ -143,7 +143,7 @@ impl Connection {
         let mut header = options.format == CopyFormat::Binary;
         if options.header {
             backend::copy_data(&mut self.channel.out, |out| {
-                encode::begin(options, columns, out);
+                encode::write_header(options, columns, out);
                 Ok(())
             })?;
         }
@@ -156,23 +156,23 @@ impl Connection {
                 let cells = current.iter().map(|column| column.cell(row));
                 backend::copy_data(&mut self.channel.out, |out| {
                     if std::mem::take(&mut header) {
-                        encode::begin(options, columns, out);
+                        encode::write_header(options, columns, out);
                     }
-                    encode::row(options, columns, cells, &zone, out)
+                    encode::write_row(options, columns, cells, &zone, out)
                 })?;
                 self.channel.send_if_large().await?;
             }
             sent += batch.num_rows() as u64;
             if self.canceller.is_cancelled() {
-                return Err(canceled().into());
+                return Err(query_canceled_error().into());
             }
         }
         if options.format == CopyFormat::Binary {
             backend::copy_data(&mut self.channel.out, |out| {
                 if header {
-                    encode::begin(options, columns, out);
+                    encode::write_header(options, columns, out);
                 }
-                encode::end(options, out);
+                encode::write_trailer(options, out);
                 Ok(())
             })?;
         }
@@ -189,7 +189,7 @@ impl Connection {
     async fn copy_in_rows(&mut self, copy: CopyIn) -> Result<u64, Stop> {
         let CopyIn { options, table, columns, schema, sink } = copy;
         let (width, format) = (columns.len(), options.format);
-        let mut decoder = Decoder::new(options, table, columns, schema)?.in_zone(self.session.zone());
+        let mut decoder = Decoder::new(options, table, columns, schema)?.with_time_zone(self.session.zone());
         backend::copy_response(&mut self.channel.out, b'G', width, format);
         self.channel.mark_all_due();
         self.channel.send_due().await?;
@@ -230,7 +230,7 @@ impl Connection {
                 Message::Terminate => return Err(Stop::Disconnected),
                 _ => {
                     let message = format!("unexpected message type 0x{:02X} during COPY from stdin", frame.tag);
-                    return Err(violation(message).into());
+                    return Err(protocol_violation(message).into());
                 }
             }
         }

@@ -24,7 +24,7 @@ pub(super) enum ScramError {
 pub(super) struct Exchange {
     verifier: Verifier,
     /// True for a mock exchange, which always fails.
-    mock: bool,
+    is_mock: bool,
     /// The `gs2-header`, which the client must repeat in its final message.
     header: String,
     nonce: String,
@@ -54,7 +54,7 @@ impl Exchange {
         Ok(Self::with_nonce(verifier, mock, client_first, &nonce))
     }
 
-    fn with_nonce(verifier: Verifier, mock: bool, client_first: &str, nonce: &str) -> Result<Exchange, ScramError> {
+    fn with_nonce(verifier: Verifier, is_mock: bool, client_first: &str, nonce: &str) -> Result<Exchange, ScramError> {
         let malformed = ScramError::Malformed;
         // The gs2-header holds the channel binding flag and the authorization identity, which PostgreSQL does not
         // support either.
@@ -84,7 +84,7 @@ impl Exchange {
         let server_first = format!("r={nonce},s={},i={}", BASE64.encode(&verifier.salt), verifier.iterations);
         Ok(Exchange {
             verifier,
-            mock,
+            is_mock,
             header: format!("{flag},{identity},"),
             nonce,
             client_first_bare: bare.to_string(),
@@ -117,7 +117,7 @@ impl Exchange {
         let mut client_key = proof;
         client_key.iter_mut().zip(signature).for_each(|(k, s)| *k ^= s);
         let is_valid = constant_time_eq(&hash(&client_key), &self.verifier.stored_key);
-        if !is_valid || self.mock {
+        if !is_valid || self.is_mock {
             return Err(ScramError::AuthenticationFailed);
         }
         Ok(format!("v={}", BASE64.encode(sign(&self.verifier.server_key, message.as_bytes()))))
@@ -130,7 +130,7 @@ mod tests {
     use proptest::prelude::*;
 
     /// Returns the example exchange from RFC 7677, section 3.
-    fn rfc() -> Exchange {
+    fn rfc_example_exchange() -> Exchange {
         let salt = BASE64.decode("W22ZaJ0SNY7soEsUEjb6gQ==").expect("base64");
         let verifier = Verifier::derive("pencil", &salt, NonZeroU32::new(4096).expect("nonzero"));
         let server_nonce = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn matches_rfc_7677_example() {
-        let exchange = rfc();
+        let exchange = rfc_example_exchange();
         assert_eq!(
             exchange.server_first(),
             "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096"
@@ -155,7 +155,10 @@ mod tests {
         let nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
         let proof = "dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=";
         let zero = BASE64.encode([0u8; 32]);
-        assert_eq!(rfc().finish(&format!("c=biws,r={nonce},p={zero}")), Err(ScramError::AuthenticationFailed));
+        assert_eq!(
+            rfc_example_exchange().finish(&format!("c=biws,r={nonce},p={zero}")),
+            Err(ScramError::AuthenticationFailed)
+        );
         for bad in [
             format!("c=biws,r={nonce}x,p={proof}"),
             format!("c=eSws,r={nonce},p={proof}"),
@@ -163,7 +166,7 @@ mod tests {
             format!("c=biws,r={nonce},p=AAAA"),
             String::new(),
         ] {
-            assert!(matches!(rfc().finish(&bad), Err(ScramError::Malformed(_))), "{bad}");
+            assert!(matches!(rfc_example_exchange().finish(&bad), Err(ScramError::Malformed(_))), "{bad}");
         }
     }
 

@@ -7,9 +7,9 @@ use super::backend::{self, Severity};
 use super::channel::Channel;
 use super::startup::{PendingConnection, StartupOutcome, start};
 use super::stop::Stop;
-use super::threads::{ThreadPlacement, Threads};
+use super::threads::{ConnectionThreads, ThreadPlacement};
 use super::workers::Workers;
-use crate::access::Access;
+use crate::access::DatabaseAccess;
 use crate::config::{FrontConfig, Limits, Tls};
 use crate::listener::ClientListener;
 use crate::metrics::{GaugeGuard, StatementMetrics};
@@ -48,10 +48,10 @@ pub(crate) struct Server {
     pub(super) workers: Workers,
     /// Limits the number of sessions. Each holds one permit.
     pub(super) session_permits: Arc<Semaphore>,
-    pub(super) access: Access,
+    pub(super) access: DatabaseAccess,
     /// Limits the number of connections. Each holds one permit.
-    connections: Arc<Semaphore>,
-    threads: Threads,
+    connection_permits: Arc<Semaphore>,
+    threads: ConnectionThreads,
     tasks: TaskTracker,
     process_ids: AtomicI32,
     cancellers: Mutex<HashMap<i32, (i32, Arc<Canceller>)>>,
@@ -65,7 +65,7 @@ impl Server {
     pub(crate) fn new(
         config: &FrontConfig,
         mock_secret: [u8; 32],
-        access: Access,
+        access: DatabaseAccess,
         shutdown: CancellationToken,
     ) -> io::Result<Self> {
         let limits = config.limits.clone();
@@ -79,8 +79,8 @@ impl Server {
             shutdown,
             workers: Workers::current(),
             access,
-            connections: Arc::new(Semaphore::new(connections)),
-            threads: Threads::start(std::thread::available_parallelism()?)?,
+            connection_permits: Arc::new(Semaphore::new(connections)),
+            threads: ConnectionThreads::start(std::thread::available_parallelism()?)?,
             tasks: TaskTracker::new(),
             process_ids: AtomicI32::new(1),
             cancellers: Mutex::default(),
@@ -103,8 +103,8 @@ impl Server {
 
     /// Cancels the session's statement if `secret` matches. As the protocol specifies, a mismatch is silently ignored.
     pub(super) fn cancel(&self, process_id: i32, secret: i32) {
-        let found = self.cancellers.lock().get(&process_id).cloned();
-        if let Some((expected, canceller)) = found
+        let entry = self.cancellers.lock().get(&process_id).cloned();
+        if let Some((expected, canceller)) = entry
             && expected == secret
         {
             canceller.cancel();
@@ -121,15 +121,15 @@ impl Server {
     ///
     /// # Errors
     /// `TooManyConnections` if the connection limit has been reached.
-    fn spawn_connection<F>(&self, serving: impl FnOnce(Arc<ThreadPlacement>) -> F) -> Result<(), Error>
+    fn spawn_connection<F>(&self, serve: impl FnOnce(Arc<ThreadPlacement>) -> F) -> Result<(), Error>
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let permit = self.connections.clone().try_acquire_owned().map_err(|_| too_many())?;
+        let permit = self.connection_permits.clone().try_acquire_owned().map_err(|_| too_many_clients_error())?;
         self.threads.serve(&self.tasks, |placement| {
-            let serving = serving(placement);
+            let serve = serve(placement);
             async move {
-                serving.await;
+                serve.await;
                 drop(permit);
             }
         });
@@ -138,25 +138,25 @@ impl Server {
 }
 
 /// Counts a rejected connection and returns its error.
-pub(super) fn too_many() -> Error {
+pub(super) fn too_many_clients_error() -> Error {
     metrics::counter!("atoll_connections_refused_total", "reason" => "too_many").increment(1);
     Error::new(ErrorKind::TooManyConnections, "sorry, too many clients already")
 }
 
 /// Accepts connections until shutdown, then waits for the open ones to finish or terminates them.
 pub(crate) async fn serve(listener: ClientListener, server: Arc<Server>) {
-    let client = |socket: TcpStream, address| {
+    let on_accept = |socket: TcpStream, address| {
         // Deregister the socket from this thread's event loop, so that it can move to another.
         let Ok(socket) = socket.into_std() else { return };
         let shared = server.clone();
-        let serving = |placement| async move {
+        let make_task = |placement| async move {
             let Ok(socket) = TcpStream::from_std(socket) else { return };
-            connection(socket, address, shared, placement).await;
+            serve_connection(socket, address, shared, placement).await;
         };
         // A connection over the limit is closed immediately.
-        let _ = server.spawn_connection(serving);
+        let _ = server.spawn_connection(make_task);
     };
-    listener.accept_until_shutdown(client).await;
+    listener.accept_until_shutdown(on_accept).await;
     server.tasks.close();
     if timeout(server.limits.shutdown_grace, server.tasks.wait()).await.is_err() {
         server.cancel_all();
@@ -168,7 +168,12 @@ pub(crate) async fn serve(listener: ClientListener, server: Arc<Server>) {
 }
 
 /// Serves an accepted connection.
-async fn connection(socket: TcpStream, address: SocketAddr, server: Arc<Server>, placement: Arc<ThreadPlacement>) {
+async fn serve_connection(
+    socket: TcpStream,
+    address: SocketAddr,
+    server: Arc<Server>,
+    placement: Arc<ThreadPlacement>,
+) {
     // Responses are already buffered, so Nagle's algorithm would only add latency.
     let _ = socket.set_nodelay(true);
     // Detect a dead client host within minutes.
@@ -176,13 +181,13 @@ async fn connection(socket: TcpStream, address: SocketAddr, server: Arc<Server>,
         socket2::TcpKeepalive::new().with_time(Duration::from_secs(120)).with_interval(Duration::from_secs(20));
     let _ = socket2::SockRef::from(&socket).set_tcp_keepalive(&keepalive);
     let deadline = Instant::now() + server.limits.authentication_timeout;
-    let arriving = PendingConnection::accept(socket, address, &server);
-    let Ok(Ok(mut arrival)) = timeout_at(deadline, arriving).await else { return };
-    match server.access.open().await {
-        Ok(database) => session(arrival, &*database, deadline, server, placement).await,
+    let accepting = PendingConnection::accept(socket, address, &server);
+    let Ok(Ok(mut pending)) = timeout_at(deadline, accepting).await else { return };
+    match server.access.wait_for_database().await {
+        Ok(database) => run_session(pending, &*database, deadline, server, placement).await,
         Err(error) => {
-            server.metrics.error(&error);
-            close_with_error(&mut arrival.stream, &error).await;
+            server.metrics.record_error(&error);
+            close_with_error(&mut pending.stream, &error).await;
         }
     }
 }
@@ -200,15 +205,15 @@ async fn close_with_error(client: &mut (impl AsyncWrite + Unpin), error: &Error)
 }
 
 /// Authenticates a client and runs its session.
-async fn session(
-    arrival: PendingConnection,
+async fn run_session(
+    pending: PendingConnection,
     database: &dyn Database,
     deadline: Instant,
     server: Arc<Server>,
     placement: Arc<ThreadPlacement>,
 ) {
-    let address = arrival.client.address;
-    let Ok(started) = timeout_at(deadline, start(arrival, database, &server)).await else { return };
+    let address = pending.client.address;
+    let Ok(started) = timeout_at(deadline, start(pending, database, &server)).await else { return };
     match started {
         Ok(StartupOutcome::Session(session, process_id, permit)) => {
             let _guard = SessionGuard {
@@ -224,7 +229,7 @@ async fn session(
             if error.kind() == ErrorKind::InvalidPassword {
                 tracing::info!(peer = %address, "{error}");
             }
-            server.metrics.error(&error);
+            server.metrics.record_error(&error);
             reject_login(&mut channel, &error).await;
         }
     }

@@ -6,9 +6,9 @@
 use super::backend;
 use super::channel::Channel;
 use super::connection::Connection;
-use super::frontend::{Fields, startup_packet, violation};
+use super::frontend::{Fields, protocol_violation, startup_packet};
 use super::scram::{Exchange, MECHANISM, ScramError, mock_verifier};
-use super::server::{Server, too_many};
+use super::server::{Server, too_many_clients_error};
 use super::stop::Stop;
 use super::stream::ClientStream;
 use crate::client::Client;
@@ -67,15 +67,15 @@ pub(super) async fn start(
             let connection = Connection {
                 canceller: session.canceller(),
                 channel: *channel,
-                session: server.workers.session(session),
+                session: server.workers.wrap_session(session),
                 access: server.access.clone(),
                 workers: server.workers.clone(),
                 limits: server.limits.clone(),
                 metrics: server.metrics.clone(),
                 statements: HashMap::new(),
                 portals: HashMap::new(),
-                dirty: false,
-                skipping: false,
+                needs_sync: false,
+                skip_until_sync: false,
             };
             Ok(StartupOutcome::Session(Box::new(connection), process_id, permit))
         }
@@ -110,8 +110,8 @@ impl PendingConnection {
                 }
             };
             let code = Fields::new(&packet).i32().map_err(Stop::Fatal)?;
-            let asks_for_encryption = matches!(code, SSL_REQUEST | GSS_REQUEST);
-            if !asks_for_encryption {
+            let is_encryption_request = matches!(code, SSL_REQUEST | GSS_REQUEST);
+            if !is_encryption_request {
                 let client = Client { address, tls: matches!(stream, ClientStream::Tls(_)) };
                 return Ok(PendingConnection { stream, client, packet, input });
             }
@@ -155,7 +155,7 @@ async fn negotiate(
         let message = format!("unsupported frontend protocol {major}.{minor}: server supports 3.0 to 3.0");
         return Err(Stop::Fatal(Error::unsupported(message)));
     }
-    let (mut startup, unknown) = parameters(fields.rest()).map_err(Stop::Fatal)?;
+    let (mut startup, unknown) = parse_startup_parameters(fields.rest()).map_err(Stop::Fatal)?;
     if minor > 0 || !unknown.is_empty() {
         backend::negotiate_version(&mut channel.out, &unknown);
     }
@@ -168,7 +168,8 @@ async fn negotiate(
     }
     authenticate(channel, client, database, server, &startup.user).await?;
     // Take a permit only after authentication, so that unauthenticated clients cannot exhaust the session limit.
-    let permit = server.session_permits.clone().try_acquire_owned().map_err(|_| Stop::Fatal(too_many()))?;
+    let permit =
+        server.session_permits.clone().try_acquire_owned().map_err(|_| Stop::Fatal(too_many_clients_error()))?;
     let process_id = server.next_process_id();
     startup.process_id = process_id;
     let session = database.connect(startup).await.map_err(Stop::Fatal)?;
@@ -187,8 +188,8 @@ async fn negotiate(
 /// Parses the parameters that follow the version in a startup packet. Also returns the unrecognized protocol options.
 ///
 /// # Errors
-/// 08P01 or 22021 for a malformed packet, 0A000 for a replication connection, or 42601 for malformed `options`.
-pub(super) fn parameters(body: &[u8]) -> Result<(Startup, Vec<&str>), Error> {
+/// 08P01 or 22021 for a malformed packet, 0A000 for a replication connection, or 42601 for malformed `parse_options`.
+pub(super) fn parse_startup_parameters(body: &[u8]) -> Result<(Startup, Vec<&str>), Error> {
     let mut fields = Fields::new(body);
     let mut startup = Startup::default();
     let mut unknown = Vec::new();
@@ -205,7 +206,7 @@ pub(super) fn parameters(body: &[u8]) -> Result<(Startup, Vec<&str>), Error> {
                 return Err(Error::unsupported("replication connections are not supported"));
             }
             "replication" => {}
-            "options" => startup.settings.extend(options(value)?),
+            "options" => startup.settings.extend(parse_options(value)?),
             _ if name.starts_with("_pq_.") => unknown.push(name),
             _ => startup.settings.push((name.to_string(), value.to_string())),
         }
@@ -213,9 +214,9 @@ pub(super) fn parameters(body: &[u8]) -> Result<(Startup, Vec<&str>), Error> {
     Ok((startup, unknown))
 }
 
-/// Parses the settings in the `options` startup parameter (`-c name=value`, `--name=value`), which libpq takes from
+/// Parses the settings in the `parse_options` startup parameter (`-c name=value`, `--name=value`), which libpq takes from
 /// `PGOPTIONS`.
-fn options(text: &str) -> Result<Vec<(String, String)>, Error> {
+fn parse_options(text: &str) -> Result<Vec<(String, String)>, Error> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut chars = text.chars();
@@ -271,7 +272,7 @@ async fn authenticate(
         Stop::Fatal(Error::new(ErrorKind::InvalidPassword, message))
     };
     let fatal = |error: ScramError| match error {
-        ScramError::Malformed(reason) => Stop::Fatal(violation(reason)),
+        ScramError::Malformed(reason) => Stop::Fatal(protocol_violation(reason)),
         ScramError::AuthenticationFailed => auth_failed(),
     };
     let mut mechanisms = MECHANISM.as_bytes().to_vec();
@@ -281,13 +282,13 @@ async fn authenticate(
     let mut fields = Fields::new(&message);
     let mechanism = fields.text().map_err(Stop::Fatal)?;
     if mechanism != MECHANISM {
-        return Err(Stop::Fatal(violation("client selected an invalid SASL authentication mechanism")));
+        return Err(Stop::Fatal(protocol_violation("client selected an invalid SASL authentication mechanism")));
     }
     // A length of -1 means no initial response, but SCRAM requires one.
     let len = fields.i32().map_err(Stop::Fatal)?;
     let first = fields.rest();
     if usize::try_from(len).ok() != Some(first.len()) {
-        return Err(Stop::Fatal(violation("malformed SASL initial response")));
+        return Err(Stop::Fatal(protocol_violation("malformed SASL initial response")));
     }
     let first = utf8(first).map_err(Stop::Fatal)?;
     let exchange = Exchange::start(verifier, is_mock, first)
@@ -307,23 +308,23 @@ async fn sasl_message(channel: &mut Channel) -> Result<Bytes, Stop> {
     match frame.tag {
         b'p' => Ok(frame.body),
         b'X' => Err(Stop::Disconnected),
-        tag => Err(Stop::Fatal(violation(format!("expected SASL response, got message type {tag}")))),
+        tag => Err(Stop::Fatal(protocol_violation(format!("expected SASL response, got message type {tag}")))),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::options;
+    use super::parse_options;
 
     #[test]
     fn parses_command_line_options() {
         let pair = |n: &str, v: &str| (n.to_string(), v.to_string());
         let text = "-c statement_timeout=5s -cgeqo=off  --search-path=a\\ b,c\\\\d";
-        let want = vec![pair("statement_timeout", "5s"), pair("geqo", "off"), pair("search_path", "a b,c\\d")];
-        assert_eq!(options(text).ok(), Some(want));
-        assert_eq!(options("").ok(), Some(vec![]));
+        let expected = vec![pair("statement_timeout", "5s"), pair("geqo", "off"), pair("search_path", "a b,c\\d")];
+        assert_eq!(parse_options(text).ok(), Some(expected));
+        assert_eq!(parse_options("").ok(), Some(vec![]));
         for bad in ["-c", "-c x", "x=y", "-d 5"] {
-            assert!(options(bad).is_err(), "{bad}");
+            assert!(parse_options(bad).is_err(), "{bad}");
         }
     }
 }

@@ -47,7 +47,7 @@ const MIN_IMBALANCE: u32 = 200;
 const CONSOLIDATION_THRESHOLD: u32 = 750;
 
 /// The pool of connection threads. Dropping it stops them.
-pub(super) struct Threads {
+pub(super) struct ConnectionThreads {
     all: Arc<[Thread]>,
     stop: CancellationToken,
 }
@@ -56,7 +56,7 @@ struct Thread {
     handle: Handle,
     connections: AtomicUsize,
     /// Wakes the load monitor when an idle thread gets a connection.
-    busy: Notify,
+    wake_monitor: Notify,
     load: AtomicU32,
     /// The number of ticks so far.
     tick: AtomicUsize,
@@ -87,14 +87,14 @@ pub(super) struct ThreadPlacement {
     last_active_tick: AtomicUsize,
 }
 
-impl Threads {
+impl ConnectionThreads {
     /// Starts `count` threads.
     ///
     /// # Errors
     /// Fails if a thread or its event queue cannot be created.
     pub(super) fn start(count: NonZeroUsize) -> io::Result<Self> {
         // If a later thread fails to start, dropping `threads` stops the earlier ones.
-        let mut threads = Threads { all: Arc::new([]), stop: CancellationToken::new() };
+        let mut threads = ConnectionThreads { all: Arc::new([]), stop: CancellationToken::new() };
         let mut all = Vec::with_capacity(count.get());
         for _ in 0..count.get() {
             let (handle_tx, handle_rx) = mpsc::channel();
@@ -112,21 +112,21 @@ impl Threads {
             all.push(Thread::new(handle_rx.recv().map_err(io::Error::other)??));
         }
         threads.all = all.into();
-        for (me, thread) in threads.all.iter().enumerate() {
-            thread.handle.spawn(monitor_load(threads.all.clone(), me));
+        for (thread_index, thread) in threads.all.iter().enumerate() {
+            thread.handle.spawn(monitor_load(threads.all.clone(), thread_index));
         }
         Ok(threads)
     }
 
     /// Assigns a connection to a thread and spawns its task there, tracked by `tasks`.
-    pub(super) fn serve<F>(&self, tasks: &TaskTracker, serving: impl FnOnce(Arc<ThreadPlacement>) -> F)
+    pub(super) fn serve<F>(&self, tasks: &TaskTracker, connection_task: impl FnOnce(Arc<ThreadPlacement>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let loads: Vec<_> = self.all.iter().map(Thread::load).collect();
         let placement = Arc::new(ThreadPlacement::new(self.all.clone(), choose_thread(&loads)));
-        let serving = Box::pin(serving(placement.clone()));
-        run(tasks.clone(), placement, serving);
+        let connection_task = Box::pin(connection_task(placement.clone()));
+        spawn_on_assigned_thread(tasks.clone(), placement, connection_task);
     }
 
     /// Stops the threads and all tasks still running on them.
@@ -135,25 +135,29 @@ impl Threads {
     }
 }
 
-impl Drop for Threads {
+impl Drop for ConnectionThreads {
     fn drop(&mut self) {
         self.shut_down();
     }
 }
 
 /// Runs a connection's task on its assigned thread, and respawns it there whenever the assignment changes.
-fn run(tasks: TaskTracker, placement: Arc<ThreadPlacement>, mut serving: BoxFuture<'static, ()>) {
-    let at = placement.thread_index.load(Relaxed);
-    let thread = placement.threads[at].handle.clone();
+fn spawn_on_assigned_thread(
+    tasks: TaskTracker,
+    placement: Arc<ThreadPlacement>,
+    mut connection_task: BoxFuture<'static, ()>,
+) {
+    let index = placement.thread_index.load(Relaxed);
+    let thread = placement.threads[index].handle.clone();
     let next = tasks.clone();
     let task = async move {
-        let served = poll_fn(|cx| match serving.as_mut().poll(cx) {
+        let is_finished = poll_fn(|cx| match connection_task.as_mut().poll(cx) {
             Poll::Ready(()) => Poll::Ready(true),
-            Poll::Pending if placement.thread_index.load(Relaxed) == at => Poll::Pending,
+            Poll::Pending if placement.thread_index.load(Relaxed) == index => Poll::Pending,
             Poll::Pending => Poll::Ready(false),
         });
-        if !served.await {
-            run(next, placement, serving);
+        if !is_finished.await {
+            spawn_on_assigned_thread(next, placement, connection_task);
         }
     };
     tasks.spawn_on(task, &thread);
@@ -164,7 +168,7 @@ impl Thread {
         Thread {
             handle,
             connections: AtomicUsize::new(0),
-            busy: Notify::new(),
+            wake_monitor: Notify::new(),
             load: AtomicU32::new(0),
             tick: AtomicUsize::new(0),
             tick_state: Mutex::default(),
@@ -175,13 +179,13 @@ impl Thread {
         self.load.load(Relaxed)
     }
 
-    fn enter(&self) {
+    fn add_connection(&self) {
         if self.connections.fetch_add(1, Relaxed) == 0 {
-            self.busy.notify_one();
+            self.wake_monitor.notify_one();
         }
     }
 
-    fn leave(&self) {
+    fn remove_connection(&self) {
         self.connections.fetch_sub(1, Relaxed);
     }
 
@@ -196,30 +200,31 @@ impl Thread {
 }
 
 /// Measures this thread's load on every tick and plans migrations.
-async fn monitor_load(all: Arc<[Thread]>, me: usize) {
-    let thread = &all[me];
-    let (mut before, mut saturated_ticks, mut cooldown) = (0.0, 0, 0u32);
+async fn monitor_load(all: Arc<[Thread]>, thread_index: usize) {
+    let thread = &all[thread_index];
+    let (mut previous_share, mut saturated_ticks, mut cooldown) = (0.0, 0, 0u32);
     loop {
         // A thread without clients may still have load, because connections to other servers do not migrate.
         if thread.connections.load(Relaxed) == 0 && thread.load() == 0 {
-            thread.busy.notified().await;
+            thread.wake_monitor.notified().await;
         }
-        let (began, then) = (Instant::now(), processor_time());
+        let (tick_start, start_times) = (Instant::now(), processor_time());
         tokio::time::sleep(TICK).await;
-        let (now, tick) = (processor_time(), began.elapsed().as_secs_f64());
-        let [running, waited] = [0, 1].map(|part| now[part].saturating_sub(then[part]).as_secs_f64() / tick);
+        let (now, tick) = (processor_time(), tick_start.elapsed().as_secs_f64());
+        let [running, waited] = [0, 1].map(|part| now[part].saturating_sub(start_times[part]).as_secs_f64() / tick);
         saturated_ticks = if running + waited > 0.985 { saturated_ticks + 1 } else { 0 };
         let share = if saturated_ticks < SATURATED_TICKS { running } else { 1.0 };
-        thread.load.store(smoothed_load(thread.load(), [before, share]), Relaxed);
-        before = share;
+        thread.load.store(smoothed_load(thread.load(), [previous_share, share]), Relaxed);
+        previous_share = share;
         let loads: Vec<_> = all.iter().map(Thread::load).collect();
         cooldown = cooldown.saturating_sub(1);
-        let migration = |busy| planned_migration(&loads, me, busy).filter(|_| cooldown == 0);
+        let migration =
+            |active_connections| planned_migration(&loads, thread_index, active_connections).filter(|_| cooldown == 0);
         if let Some(Migration { to, count, load }) = thread.begin_tick(migration) {
             // Charge the load to the target now. Otherwise other threads might also choose that target before it has
             // measured the increase.
             all[to].load.fetch_add(load, Relaxed);
-            all[to].busy.notify_one();
+            all[to].wake_monitor.notify_one();
             if count < usize::MAX {
                 cooldown = COOLDOWN_TICKS;
             }
@@ -229,8 +234,8 @@ async fn monitor_load(all: Arc<[Thread]>, me: usize) {
 
 /// Updates the smoothed load from the CPU shares of the last two ticks. The load rises within two ticks but decays
 /// slowly, so that short pauses are ignored.
-fn smoothed_load(load: u32, [before, now]: [f64; 2]) -> u32 {
-    (((before + now) * 500.0) as u32).max(load - load.div_ceil(8))
+fn smoothed_load(load: u32, [previous_share, now]: [f64; 2]) -> u32 {
+    (((previous_share + now) * 500.0) as u32).max(load - load.div_ceil(8))
 }
 
 /// Returns this thread's total CPU time and run queue wait time.
@@ -248,28 +253,28 @@ fn processor_time() -> [Duration; 2] {
 /// Chooses the thread for a new connection.
 fn choose_thread(loads: &[u32]) -> usize {
     let free = loads.iter().position(|load| *load < CONSOLIDATION_THRESHOLD);
-    free.or_else(|| (0..loads.len()).min_by_key(|at| loads[*at])).unwrap_or(0)
+    free.or_else(|| (0..loads.len()).min_by_key(|index| loads[*index])).unwrap_or(0)
 }
 
 /// Plans a migration away from the thread at `thread_index`, which has `active_connections` active connections.
-fn planned_migration(loads: &[u32], me: usize, busy: usize) -> Option<Migration> {
-    let load = loads[me];
+fn planned_migration(loads: &[u32], thread_index: usize, active_connections: usize) -> Option<Migration> {
+    let load = loads[thread_index];
     if load > OVERLOAD_THRESHOLD {
-        let to = (0..loads.len()).min_by_key(|at| loads[*at])?;
+        let to = (0..loads.len()).min_by_key(|index| loads[*index])?;
         let half = (load - loads[to]) / 2;
         // Moving the only active connection would just move the load.
-        let count = (busy * half as usize).div_ceil(load as usize);
-        return (busy > 1 && half > MIN_IMBALANCE / 2).then_some(Migration { to, count, load: half });
+        let count = (active_connections * half as usize).div_ceil(load as usize);
+        return (active_connections > 1 && half > MIN_IMBALANCE / 2).then_some(Migration { to, count, load: half });
     }
-    let to = loads[..me].iter().position(|other| other + load < CONSOLIDATION_THRESHOLD)?;
+    let to = loads[..thread_index].iter().position(|other| other + load < CONSOLIDATION_THRESHOLD)?;
     // Idle connections migrate when they next become active.
-    Some(Migration { to, count: usize::MAX, load: if busy > 0 { load } else { 0 } })
+    Some(Migration { to, count: usize::MAX, load: if active_connections > 0 { load } else { 0 } })
 }
 
 impl ThreadPlacement {
-    fn new(threads: Arc<[Thread]>, at: usize) -> Self {
-        threads[at].enter();
-        ThreadPlacement { threads, thread_index: AtomicUsize::new(at), last_active_tick: AtomicUsize::new(0) }
+    fn new(threads: Arc<[Thread]>, index: usize) -> Self {
+        threads[index].add_connection();
+        ThreadPlacement { threads, thread_index: AtomicUsize::new(index), last_active_tick: AtomicUsize::new(0) }
     }
 
     /// Migrates the task if its thread has planned a migration. Returns true if it did, in which case the caller must
@@ -282,8 +287,8 @@ impl ThreadPlacement {
         }
         self.last_active_tick.store(tick, Relaxed);
         let Some(to) = thread.tick_state.lock().record_active() else { return false };
-        thread.leave();
-        self.threads[to].enter();
+        thread.remove_connection();
+        self.threads[to].add_connection();
         self.thread_index.store(to, Relaxed);
         // Yield once, so that `spawn_on_assigned_thread` respawns the task on the new thread.
         let mut yielded = false;
@@ -294,7 +299,7 @@ impl ThreadPlacement {
 
 impl Drop for ThreadPlacement {
     fn drop(&mut self) {
-        self.threads[self.thread_index.load(Relaxed)].leave();
+        self.threads[self.thread_index.load(Relaxed)].remove_connection();
     }
 }
 
@@ -326,7 +331,7 @@ mod tests {
     fn uses_only_as_many_threads_as_load_requires() {
         const ALL: usize = usize::MAX;
         // Each case is: loads, thread, active connections, and the expected (target, count, load).
-        for (loads, me, busy, want) in [
+        for (loads, thread_index, active_connections, expected) in [
             (&[980, 0, 0][..], 0, 8, Some((1, 4, 490))),
             (&[980, 0, 0], 0, 1, None),
             (&[1000, 500], 0, 3, Some((1, 1, 250))),
@@ -338,12 +343,12 @@ mod tests {
             (&[400, 300, 0], 0, 4, None),
             (&[600, 300, 200], 2, 1, Some((1, ALL, 200))),
         ] {
-            let migration =
-                planned_migration(loads, me, busy).map(|migration| (migration.to, migration.count, migration.load));
-            assert_eq!(migration, want, "{loads:?} {me} {busy}");
+            let migration = planned_migration(loads, thread_index, active_connections)
+                .map(|migration| (migration.to, migration.count, migration.load));
+            assert_eq!(migration, expected, "{loads:?} {thread_index} {active_connections}");
         }
-        for (loads, want) in [([0, 0, 0], 0), ([700, 0, 0], 0), ([900, 100, 0], 1), ([900, 870, 880], 1)] {
-            assert_eq!(choose_thread(&loads), want, "{loads:?}");
+        for (loads, expected) in [([0, 0, 0], 0), ([700, 0, 0], 0), ([900, 100, 0], 1), ([900, 870, 880], 1)] {
+            assert_eq!(choose_thread(&loads), expected, "{loads:?}");
         }
         let after = |ticks: &[f64]| ticks.windows(2).fold(0, |load, two| smoothed_load(load, [two[0], two[1]]));
         assert_eq!([after(&[0.0, 1.0]), after(&[0.0, 1.0, 0.95]), after(&[1.0, 1.0, 0.0, 0.0])], [500, 975, 765]);
@@ -372,22 +377,22 @@ mod tests {
         let (stream, _) = listener.accept()?;
         stream.set_nonblocking(true)?;
         client.set_read_timeout(Some(Duration::from_secs(60)))?;
-        let mut moved = || {
-            let mut answer = [0];
+        let mut has_moved = || {
+            let mut reply = [0];
             client.write_all(&[0])?;
-            client.read_exact(&mut answer)?;
-            io::Result::Ok(answer == [1])
+            client.read_exact(&mut reply)?;
+            io::Result::Ok(reply == [1])
         };
 
-        let (threads, tasks) = (Threads::start(NonZeroUsize::MIN.saturating_add(1))?, TaskTracker::new());
+        let (threads, tasks) = (ConnectionThreads::start(NonZeroUsize::MIN.saturating_add(1))?, TaskTracker::new());
         threads.serve(&tasks, async |placement| drop(report_thread_changes(stream, placement).await));
-        assert!(!moved()?);
+        assert!(!has_moved()?);
         // Retry, because the thread's own monitor may start a new tick and cancel the migration.
-        while !moved()? {
+        while !has_moved()? {
             threads.all[0].begin_tick(|_| Some(Migration { to: 1, count: 1, load: 0 }));
         }
         // The lightly loaded second thread is consolidated into the first.
-        while moved()? {
+        while has_moved()? {
             std::thread::sleep(Duration::from_millis(5));
         }
         drop(client);

@@ -46,24 +46,24 @@ impl Workers {
     }
 
     /// Wraps a session so that its longer statements run on the workers.
-    pub(super) fn session(&self, session: Box<dyn Session>) -> Box<dyn Session> {
+    pub(super) fn wrap_session(&self, session: Box<dyn Session>) -> Box<dyn Session> {
         Box::new(OffloadingSession { workers: self.clone(), canceller: session.canceller(), session: Some(session) })
     }
 
-    fn execution(&self, execution: Execution) -> Execution {
+    fn offload_execution(&self, execution: Execution) -> Execution {
         match execution {
             Execution::Batches { columns, schema, stream, tag } => {
-                Execution::Batches { columns, schema, stream: self.stream(stream), tag }
+                Execution::Batches { columns, schema, stream: self.offload_stream(stream), tag }
             }
             Execution::CopyOut { options, columns, schema, stream } => {
-                Execution::CopyOut { options, columns, schema, stream: self.stream(stream) }
+                Execution::CopyOut { options, columns, schema, stream: self.offload_stream(stream) }
             }
             other => other,
         }
     }
 
     /// Wraps a stream so that its batches are produced on the workers.
-    fn stream(&self, mut stream: BatchStream) -> BatchStream {
+    fn offload_stream(&self, mut stream: BatchStream) -> BatchStream {
         let (sender, receiver) = mpsc::channel(1);
         let task = self.spawn(async move {
             while let Some(batch) = stream.next().await {
@@ -106,8 +106,8 @@ struct OffloadingSession {
 }
 
 impl OffloadingSession {
-    fn local(&mut self) -> Result<&mut Box<dyn Session>> {
-        self.session.as_mut().ok_or_else(session_lost)
+    fn inner_mut(&mut self) -> Result<&mut Box<dyn Session>> {
+        self.session.as_mut().ok_or_else(session_lost_error)
     }
 
     /// Moves the session to the workers, runs `work` on it, and takes it back.
@@ -115,7 +115,7 @@ impl OffloadingSession {
         &mut self,
         work: impl for<'s> FnOnce(&'s mut dyn Session) -> BoxFuture<'s, Result<T>> + Send + 'static,
     ) -> Result<T> {
-        let mut session = self.session.take().ok_or_else(session_lost)?;
+        let mut session = self.session.take().ok_or_else(session_lost_error)?;
         let done = self.workers.run(async move {
             let outcome = work(&mut *session).await;
             (session, outcome)
@@ -127,14 +127,14 @@ impl OffloadingSession {
 }
 
 /// Builds the error for using a session after an offloaded call was dropped.
-fn session_lost() -> Error {
+fn session_lost_error() -> Error {
     Error::internal("session was lost when a statement was abandoned")
 }
 
 #[dyn_async]
 impl Session for OffloadingSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
-        self.local()?.parse(sql)
+        self.inner_mut()?.parse(sql)
     }
 
     fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
@@ -154,34 +154,34 @@ impl Session for OffloadingSession {
             return Ok(prepared);
         }
         if self.can_prepare_inline(&statement) {
-            return self.local()?.prepare(statement, param_types).await;
+            return self.inner_mut()?.prepare(statement, param_types).await;
         }
         let param_types = param_types.to_vec();
         self.offload(move |session| Box::pin(async move { session.prepare(statement, &param_types).await })).await
     }
 
-    fn name_statement(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
+    fn set_statement_name(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
         if let Some(session) = &mut self.session {
-            session.name_statement(name, prepared);
+            session.set_statement_name(name, prepared);
         }
     }
 
     async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
         if self.can_execute_inline(prepared) {
-            let execution = self.local()?.execute(prepared, params).await?;
+            let execution = self.inner_mut()?.execute(prepared, params).await?;
             // The query's result may turn out to be larger than on its previous execution. If so, produce its batches
             // on the workers.
             let has_grown = matches!(execution, Execution::Batches { .. }) && !self.can_execute_inline(prepared);
-            return Ok(if has_grown { self.workers.execution(execution) } else { execution });
+            return Ok(if has_grown { self.workers.offload_execution(execution) } else { execution });
         }
         let prepared = prepared.clone();
         let execution = self.offload(move |session| Box::pin(async move { session.execute(&prepared, params).await }));
         let execution = execution.await?;
-        Ok(self.workers.execution(execution))
+        Ok(self.workers.offload_execution(execution))
     }
 
     async fn sync(&mut self, failed: bool) -> Result<()> {
-        self.local()?.sync(failed).await
+        self.inner_mut()?.sync(failed).await
     }
 
     fn fail(&mut self) {

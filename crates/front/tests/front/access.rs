@@ -34,10 +34,10 @@ struct TestServer {
 
 impl TestServer {
     async fn new(access_timeout: Duration) -> TestResult<TestServer> {
-        Self::at("127.0.0.1:0", Fake::new(), access_timeout).await
+        Self::bind("127.0.0.1:0", Fake::new(), access_timeout).await
     }
 
-    async fn at(address: &str, fake: Arc<Fake>, access_timeout: Duration) -> TestResult<TestServer> {
+    async fn bind(address: &str, fake: Arc<Fake>, access_timeout: Duration) -> TestResult<TestServer> {
         let config = FrontConfig {
             sql_addr: address.parse()?,
             http_addrs: vec![address.parse()?],
@@ -48,14 +48,14 @@ impl TestServer {
         Ok(TestServer { handle: serve(config, database, Arc::new(StubProcess)).await?, availability, fake })
     }
 
-    fn close(&self) {
-        let why = Error::new(ErrorKind::CannotConnectNow, "there is no majority").hint("Wait.");
-        self.availability.send_modify(|now| *now = Err(Unavailable::Temporary(why)));
+    fn make_unavailable(&self) {
+        let error = Error::new(ErrorKind::CannotConnectNow, "there is no majority").hint("Wait.");
+        self.availability.send_modify(|availability| *availability = Err(Unavailable::Temporary(error)));
     }
 
-    async fn open_soon(&self) {
+    async fn make_available_after_delay(&self) {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        self.availability.send_modify(|now| *now = Ok(Arc::new(FakeDatabase(self.fake.clone()))));
+        self.availability.send_modify(|availability| *availability = Ok(Arc::new(FakeDatabase(self.fake.clone()))));
     }
 
     async fn connect(&self) -> Result<Client, tokio_postgres::Error> {
@@ -72,13 +72,14 @@ async fn clients_wait_until_database_is_available() -> TestResult {
     let server = TestServer::new(Duration::from_secs(10)).await?;
     let existing = server.connect().await?;
     let prepared = existing.prepare("SELECT SERIES 1").await?;
-    server.close();
-    let (new, rows, ()) = tokio::join!(server.connect(), existing.query(&prepared, &[]), server.open_soon());
+    server.make_unavailable();
+    let (new, rows, ()) =
+        tokio::join!(server.connect(), existing.query(&prepared, &[]), server.make_available_after_delay());
     assert_eq!(rows?.len(), 1);
     let new = new?;
     new.batch_execute("INSERT").await?;
-    server.close();
-    let (done, ()) = tokio::join!(existing.batch_execute("INSERT"), server.open_soon());
+    server.make_unavailable();
+    let (done, ()) = tokio::join!(existing.batch_execute("INSERT"), server.make_available_after_delay());
     done?;
     assert_eq!(server.fake.committed.load(Ordering::SeqCst), 2);
     assert_eq!(server.fake.sessions.load(Ordering::SeqCst), 2, "no client had to reconnect");
@@ -89,7 +90,7 @@ async fn clients_wait_until_database_is_available() -> TestResult {
 async fn waiting_for_database_times_out() -> TestResult {
     let server = TestServer::new(Duration::from_millis(200)).await?;
     let existing = server.connect().await?;
-    server.close();
+    server.make_unavailable();
     for error in [server.connect().await.err(), existing.batch_execute("INSERT").await.err()] {
         let error = error.ok_or("expected an error")?;
         let error = error.as_db_error().ok_or("expected a server error")?;
@@ -101,7 +102,7 @@ async fn waiting_for_database_times_out() -> TestResult {
     let body = r#"{"query": "SELECT 1"}"#;
     assert_eq!(request(address, "POST", "/query", &["Content-Type: application/json"], body).await.0, 503);
     assert_eq!(request(address, "GET", "/status", &[], "").await.0, 200);
-    server.open_soon().await;
+    server.make_available_after_delay().await;
     existing.batch_execute("INSERT").await?;
     Ok(())
 }
@@ -111,16 +112,16 @@ async fn waiting_for_database_times_out() -> TestResult {
 async fn readiness_check_responds_immediately() -> TestResult {
     let server = TestServer::new(Duration::from_secs(600)).await?;
     let address = server.handle.http_addr();
-    let ask = async |path| request(address, "GET", path, &["Host: anything"], "").await;
+    let get = async |path| request(address, "GET", path, &["Host: anything"], "").await;
     let ok = (200, r#"{"status":"ok"}"#.to_owned());
-    assert_eq!((ask("/ready").await, ask("/health").await), (ok.clone(), ok.clone()));
-    server.close();
-    let (status, why) = tokio::time::timeout(Duration::from_secs(60), ask("/ready")).await?;
-    let why: serde_json::Value = serde_json::from_str(&why)?;
-    assert_eq!((status, &why["sqlstate"], &why["message"]), (503, &"57P03".into(), &"there is no majority".into()));
-    assert_eq!(ask("/health").await, ok);
-    server.open_soon().await;
-    assert_eq!(ask("/ready").await, ok);
+    assert_eq!((get("/ready").await, get("/health").await), (ok.clone(), ok.clone()));
+    server.make_unavailable();
+    let (status, body) = tokio::time::timeout(Duration::from_secs(60), get("/ready")).await?;
+    let body: serde_json::Value = serde_json::from_str(&body)?;
+    assert_eq!((status, &body["sqlstate"], &body["message"]), (503, &"57P03".into(), &"there is no majority".into()));
+    assert_eq!(get("/health").await, ok);
+    server.make_available_after_delay().await;
+    assert_eq!(get("/ready").await, ok);
     Ok(())
 }
 
@@ -128,8 +129,8 @@ async fn readiness_check_responds_immediately() -> TestResult {
 async fn fails_immediately_when_unavailable_long_term() -> TestResult {
     let server = TestServer::new(Duration::from_secs(600)).await?;
     let existing = server.connect().await?;
-    let why = Error::new(ErrorKind::CannotConnectNow, "it was removed");
-    server.availability.send_modify(|now| *now = Err(Unavailable::Indefinite(why)));
+    let error = Error::new(ErrorKind::CannotConnectNow, "it was removed");
+    server.availability.send_modify(|availability| *availability = Err(Unavailable::Indefinite(error)));
     let errors = async { [server.connect().await.err(), existing.batch_execute("INSERT").await.err()] };
     for error in tokio::time::timeout(Duration::from_secs(60), errors).await? {
         let error = error.ok_or("expected an error")?;
@@ -150,10 +151,10 @@ async fn no_client_logs_in_before_the_first_password_is_set() -> TestResult {
         ..FrontConfig::default()
     };
     // As on a standalone server, the database's availability channel is closed.
-    let database = atoll_front::always(Arc::new(FakeDatabase(fake.clone())));
+    let database = atoll_front::always_available(Arc::new(FakeDatabase(fake.clone())));
     let handle = serve(config, database, Arc::new(StubProcess)).await?;
-    let (status, why) = request(handle.http_addr(), "GET", "/ready", &[], "").await;
-    assert!(status == 503 && why.contains("first password"), "{why}");
+    let (status, body) = request(handle.http_addr(), "GET", "/ready", &[], "").await;
+    assert!(status == 503 && body.contains("first password"), "{body}");
 
     let url = format!("host=127.0.0.1 port={} dbname=atoll user=atoll", handle.sql_addr().port());
     let mut login = std::pin::pin!(tokio_postgres::connect(&url, NoTls));
@@ -172,14 +173,14 @@ async fn no_client_logs_in_before_the_first_password_is_set() -> TestResult {
 async fn listens_on_loopback_only_until_a_role_has_a_password() -> TestResult {
     let fake = Fake::new();
     let password = std::mem::take(&mut *fake.alice.lock());
-    let server = TestServer::at("0.0.0.0:0", fake, Duration::from_secs(10)).await?;
+    let server = TestServer::bind("0.0.0.0:0", fake, Duration::from_secs(10)).await?;
     let ports = [server.handle.sql_addr().port(), server.handle.http_addr().port()];
     // This address is served by a wildcard listener, but not by one on 127.0.0.1.
-    let elsewhere = Ipv4Addr::new(127, 0, 0, 2);
+    let other_loopback = Ipv4Addr::new(127, 0, 0, 2);
     let client = server.connect().await?;
     for port in ports {
         let refused =
-            TcpStream::connect((elsewhere, port)).await.err().ok_or("expected the connection to be refused")?;
+            TcpStream::connect((other_loopback, port)).await.err().ok_or("expected the connection to be refused")?;
         assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
     }
     // Another socket temporarily holds the port on one local address, so the wildcard bind fails at first.
@@ -190,7 +191,7 @@ async fn listens_on_loopback_only_until_a_role_has_a_password() -> TestResult {
     drop(other);
     for port in ports {
         let connected = async {
-            while TcpStream::connect((elsewhere, port)).await.is_err() {
+            while TcpStream::connect((other_loopback, port)).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };

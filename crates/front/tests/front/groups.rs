@@ -1,6 +1,6 @@
 //! Tests of how HTTP presents the state that replica group drivers report.
 
-use crate::http::{JSON, open, request_json};
+use crate::http::{JSON, request_json, start_front_with_process};
 use crate::request::request;
 use atoll_front::{Limits, Process};
 use atoll_macros::dyn_async;
@@ -25,7 +25,12 @@ impl Process for ProcessWithGroups {
 
     async fn elect_leader(&self, _group: &str, policy: Option<&str>) -> Result<GroupElection> {
         let candidates = vec![("m1".into(), "is down".into())];
-        Ok(GroupElection { policy: policy.unwrap_or("seer").into(), before: None, leader: "m3".into(), candidates })
+        Ok(GroupElection {
+            policy: policy.unwrap_or("seer").into(),
+            previous_leader: None,
+            leader: "m3".into(),
+            candidates,
+        })
     }
 }
 
@@ -67,10 +72,10 @@ fn shop() -> GroupInfo {
 
 #[tokio::test]
 async fn group_name_is_optional_with_one_group() {
-    let (front, _fake) = open(Limits::default(), Arc::new(ProcessWithGroups(vec![shop()]))).await;
+    let (front, _fake) = start_front_with_process(Limits::default(), Arc::new(ProcessWithGroups(vec![shop()]))).await;
     let (_, status) = request_json(&front, "GET", "/status", &[], "").await;
-    let shown = ["tables", "current_master", "master_is_original", "replicas"].map(|field| &status[field]);
-    assert_eq!(json!(shown), json!([1, "m2", false, ["m1", "m3", "m4"]]));
+    let fields = ["tables", "current_master", "master_is_original", "replicas"].map(|field| &status[field]);
+    assert_eq!(json!(fields), json!([1, "m2", false, ["m1", "m3", "m4"]]));
     assert_eq!(status["groups"][0]["leader_since"], "1970-01-02T00:00:00+00:00");
 
     for (body, quorum) in [("{}", json!(["m4", "m2"])), (r#"{"operation":"read"}"#, json!(["m2"]))] {
@@ -98,14 +103,14 @@ async fn group_name_is_optional_with_one_group() {
 async fn member_that_fails_to_apply_log_is_not_up() {
     let mut group = shop();
     group.members[2].problem = Some("a row is too large for site \"m3\"".into());
-    let (front, _fake) = open(Limits::default(), Arc::new(ProcessWithGroups(vec![group]))).await;
+    let (front, _fake) = start_front_with_process(Limits::default(), Arc::new(ProcessWithGroups(vec![group]))).await;
     let (_, text) = request(front.http_addr(), "GET", "/metrics", &[], "").await;
     for line in [
         r#"atoll_member_up{group="shop",member="m3"} 0"#,
         r#"atoll_member_stuck{group="shop",member="m3"} 1"#,
         r#"atoll_member_stuck{group="shop",member="m4"} 0"#,
     ] {
-        assert!(text.lines().any(|known| known == line), "no {line} in\n{text}");
+        assert!(text.lines().any(|actual| actual == line), "no {line} in\n{text}");
     }
 }
 
@@ -113,8 +118,9 @@ async fn member_that_fails_to_apply_log_is_not_up() {
 async fn handles_unresponsive_group_among_several() {
     let problem = Some("its driver does not answer".into());
     let members = shop().members.into_iter().map(|member| MemberInfo { role: Role::Down, ..member }).collect();
-    let silent = GroupInfo { name: "a \"b\"".into(), problem, leader: None, epoch: 0, members, ..shop() };
-    let (front, _fake) = open(Limits::default(), Arc::new(ProcessWithGroups(vec![shop(), silent]))).await;
+    let unresponsive = GroupInfo { name: "a \"b\"".into(), problem, leader: None, epoch: 0, members, ..shop() };
+    let (front, _fake) =
+        start_front_with_process(Limits::default(), Arc::new(ProcessWithGroups(vec![shop(), unresponsive]))).await;
     for (path, body, code) in [
         ("/select-quorum", "{}", 400),
         ("/select-quorum", r#"{"group":"shop"}"#, 200),
@@ -140,7 +146,7 @@ async fn handles_unresponsive_group_among_several() {
         r#"atoll_member_leads{group="shop",member="m2"} 1"#,
         r#"atoll_member_latency_seconds{group="shop",member="m4"} 0.0005"#,
     ] {
-        assert!(text.lines().any(|known| known == line), "no {line} in\n{text}");
+        assert!(text.lines().any(|actual| actual == line), "no {line} in\n{text}");
     }
     for unknown in
         [r#"elections_total{group="a"#, r#"member_up{group="a"#, r#"latency_seconds{group="shop",member="m3"}"#]

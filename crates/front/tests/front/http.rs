@@ -4,7 +4,9 @@
 
 use crate::fake::{Fake, FakeDatabase};
 use crate::request::request;
-use atoll_front::{Candidate, Election, FrontConfig, FrontHandle, Limits, NodeMetrics, Process, always, serve};
+use atoll_front::{
+    Candidate, Election, FrontConfig, FrontHandle, Limits, NodeMetrics, Process, always_available, serve,
+};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_ports::cluster::NodeInfo;
@@ -38,11 +40,11 @@ impl Process for ClusterProcess {
     fn nodes(&self) -> Vec<NodeMetrics> {
         let node = |node, state, round_trip| NodeInfo {
             node: NodeId(node),
-            is_this: node == 1,
+            is_local: node == 1,
             address: format!("n{node}:1"),
             state,
-            coordinates: (node == 1).then_some(4),
-            leads: node == 1,
+            coordinator_epoch: (node == 1).then_some(4),
+            is_raft_leader: node == 1,
             lag: None,
             round_trip,
             uptime: Duration::from_secs(7),
@@ -68,10 +70,10 @@ impl Process for ClusterProcess {
 }
 
 async fn front(limits: Limits) -> (FrontHandle, Arc<Fake>) {
-    open(limits, Arc::new(StandaloneProcess)).await
+    start_front_with_process(limits, Arc::new(StandaloneProcess)).await
 }
 
-pub async fn open(limits: Limits, process: Arc<dyn Process>) -> (FrontHandle, Arc<Fake>) {
+pub async fn start_front_with_process(limits: Limits, process: Arc<dyn Process>) -> (FrontHandle, Arc<Fake>) {
     let fake = Fake::new();
     let config = FrontConfig {
         sql_addr: "127.0.0.1:0".parse().unwrap(),
@@ -79,7 +81,7 @@ pub async fn open(limits: Limits, process: Arc<dyn Process>) -> (FrontHandle, Ar
         limits,
         ..FrontConfig::default()
     };
-    let handle = serve(config, always(Arc::new(FakeDatabase(fake.clone()))), process).await.unwrap();
+    let handle = serve(config, always_available(Arc::new(FakeDatabase(fake.clone()))), process).await.unwrap();
     (handle, fake)
 }
 
@@ -113,7 +115,7 @@ async fn returns_rows_as_objects() {
     );
     let (_, response) = query(&front, json!({ "query": "SELECT TYPES" })).await;
     let row = &response["data"][0];
-    for (key, want) in [
+    for (key, expected) in [
         ("int8", json!(i64::MAX)),
         ("float8", json!(1e15)),
         ("timestamp", json!("1970-01-01T00:00:00")),
@@ -122,14 +124,14 @@ async fn returns_rows_as_objects() {
         ("bytea", json!("\\x00ff")),
         ("null", json!(null)),
     ] {
-        assert_eq!(row[key], want, "{key}");
+        assert_eq!(row[key], expected, "{key}");
     }
 }
 
 #[tokio::test]
 async fn binds_parameters_and_runs_request_as_one_transaction() {
     let (front, fake) = front(Limits::default()).await;
-    for (ty, param, want) in [
+    for (ty, param, expected) in [
         ("int4", json!(5), json!(5)),
         ("text", json!("x"), json!("x")),
         ("jsonb", json!({ "b": 1 }), json!({ "b": 1 })),
@@ -137,7 +139,7 @@ async fn binds_parameters_and_runs_request_as_one_transaction() {
         ("date", json!(null), json!(null)),
     ] {
         let (status, response) = query(&front, json!({ "query": format!("ECHO {ty}"), "params": [param] })).await;
-        assert_eq!((status, &response["data"][0]["echo"]), (200, &want), "{response}");
+        assert_eq!((status, &response["data"][0]["echo"]), (200, &expected), "{response}");
     }
     let (status, response) = query(&front, json!({ "query": "ECHO int4" })).await;
     assert_eq!((status, &response["sqlstate"]), (400, &json!("42P02")));
@@ -173,7 +175,7 @@ async fn error_response_includes_all_fields() {
     let (status, response) = query(&front, json!({ "sql": "x" })).await;
     assert_eq!((status, &response["sqlstate"]), (422, &json!("08P01")));
     let addr = front.http_addr();
-    for (method, path, headers, body, want) in [
+    for (method, path, headers, body, expected) in [
         ("POST", "/query", &["Content-Type: application/json"][..], "{", 400),
         // A web page can send this without a preflight request.
         ("POST", "/query", &["Content-Type: text/plain"][..], "{\"query\":\"INSERT\"}", 415),
@@ -181,7 +183,7 @@ async fn error_response_includes_all_fields() {
         ("GET", "/nothing", &[][..], "", 404),
     ] {
         let (status, text) = request(addr, method, path, headers, body).await;
-        assert_eq!(status, want, "{method} {path}: {text}");
+        assert_eq!(status, expected, "{method} {path}: {text}");
         assert_eq!(serde_json::from_str::<Value>(&text).unwrap()["success"], json!(false));
     }
 }
@@ -232,7 +234,7 @@ async fn authenticates_requests() {
     let (front, _fake) = front(Limits::default()).await;
     let addr = front.http_addr();
     let body = "{\"query\":\"INSERT\"}";
-    for (header, want) in [
+    for (header, expected) in [
         (basic("alice:sécret"), 200),
         // The second login uses the cache.
         (basic("alice:sécret"), 200),
@@ -244,7 +246,7 @@ async fn authenticates_requests() {
         ("Host: 127.0.0.1".to_string(), 200),
     ] {
         let (status, text) = request(addr, "POST", "/query", &[JSON, &header], body).await;
-        assert_eq!(status, want, "{header}: {text}");
+        assert_eq!(status, expected, "{header}: {text}");
     }
 }
 
@@ -295,7 +297,7 @@ async fn serves_status_health_metrics_and_openapi() {
 
 #[tokio::test]
 async fn elections_require_superuser() {
-    let (front, _fake) = open(Limits::default(), Arc::new(ClusterProcess)).await;
+    let (front, _fake) = start_front_with_process(Limits::default(), Arc::new(ClusterProcess)).await;
     let elected = json!({
         "policy": "seer", "nominee": 2, "outcome": "2 is nominated", "candidates": [{ "node": 1, "score": "is slow" }],
     });
@@ -345,9 +347,9 @@ async fn token_is_valid_until_password_changes() {
         let (actual_status, response) = request_json(&front, "POST", "/tokens", headers, body).await;
         assert_eq!(actual_status, status, "{headers:?} {body}: {response}");
     }
-    let (_, brief) = request_json(&front, "POST", "/tokens", &[&alice, JSON], r#"{"seconds":1}"#).await;
-    let (brief, started) = (brief["token"].as_str().unwrap(), Instant::now());
-    while insert(brief).await == 200 {
+    let (_, short_lived) = request_json(&front, "POST", "/tokens", &[&alice, JSON], r#"{"seconds":1}"#).await;
+    let (short_lived, started) = (short_lived["token"].as_str().unwrap(), Instant::now());
+    while insert(short_lived).await == 200 {
         assert!(started.elapsed() < Duration::from_secs(10), "the token should expire");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -359,7 +361,7 @@ async fn token_is_valid_until_password_changes() {
 
 #[tokio::test]
 async fn timestamps_keep_full_precision() {
-    let (front, _fake) = open(Limits::default(), Arc::new(ClusterProcess)).await;
+    let (front, _fake) = start_front_with_process(Limits::default(), Arc::new(ClusterProcess)).await;
     let first = i64::MAX - 1000;
     assert_eq!(request_json(&front, "GET", "/timestamp", &[], "").await, (200, json!({ "timestamps": [first] })));
     let three = request_json(&front, "POST", "/timestamp", &[JSON], r#"{"count":3}"#).await;
@@ -375,7 +377,7 @@ async fn timestamps_keep_full_precision() {
 
 #[tokio::test]
 async fn reports_node_metrics() {
-    let (front, _fake) = open(Limits::default(), Arc::new(ClusterProcess)).await;
+    let (front, _fake) = start_front_with_process(Limits::default(), Arc::new(ClusterProcess)).await;
     let (status, node) = request_json(&front, "GET", "/metrics/2", &[], "").await;
     let expected = json!({
         "node": 2, "address": "n2:1", "state": "suspect", "coordinates": false, "leads": false, "lag": null,
@@ -394,7 +396,7 @@ async fn reports_node_metrics() {
         "atoll_node_load_ratio{node=\"1\"} 0.25",
         "atoll_node_round_trip_seconds{node=\"2\"} 0.0015",
     ] {
-        assert!(text.lines().any(|known| known == line), "no {line} in\n{text}");
+        assert!(text.lines().any(|actual| actual == line), "no {line} in\n{text}");
     }
     assert!(
         !text.contains("atoll_node_round_trip_seconds{node=\"1\"}") && !text.contains("atoll_node_lag_entries{"),
@@ -436,11 +438,13 @@ async fn shutdown_aborts_running_requests() {
     let (front, fake) = front(Limits { shutdown_grace: Duration::from_millis(100), ..Limits::default() }).await;
     let addr = front.http_addr();
     let pending_request = tokio::spawn(async move {
-        request(addr, "POST", "/query", &["Content-Type: application/json"], "{\"query\":\"SLEEP\"}").await
+        let head = atoll_http::Request::post("/query").header("Content-Type", "application/json");
+        let body = atoll_http::Body::full("{\"query\":\"SLEEP\"}");
+        atoll_http::Connection::open(&addr.to_string()).await?.send(head, body).await
     });
     tokio::time::sleep(Duration::from_millis(100)).await;
     front.shutdown().await;
-    pending_request.await.unwrap();
+    assert!(pending_request.await.unwrap().is_err(), "the connection should be closed without a response");
     let started = Instant::now();
     while fake.sessions.load(Ordering::SeqCst) > 0 {
         assert!(started.elapsed() < Duration::from_secs(10), "the session should be closed");

@@ -7,8 +7,8 @@ mod client;
 
 use crate::fake::{Fake, FakeDatabase};
 use crate::raw::{self, RawClient, V3, query, startup};
-use atoll_front::{FrontConfig, FrontHandle, Process, Tls, always, serve};
-use client::{CERTIFICATE, KEY, encrypt};
+use atoll_front::{FrontConfig, FrontHandle, Process, Tls, always_available, serve};
+use client::{CERTIFICATE, KEY, connect_tls};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -30,7 +30,7 @@ async fn front() -> FrontHandle {
         tls: Some(Tls::from_pem(CERTIFICATE, KEY).unwrap()),
         ..FrontConfig::default()
     };
-    serve(config, always(Arc::new(FakeDatabase(Fake::new()))), Arc::new(NoStatus)).await.unwrap()
+    serve(config, always_available(Arc::new(FakeDatabase(Fake::new()))), Arc::new(NoStatus)).await.unwrap()
 }
 
 /// Logs in, runs a query, and checks that the response contains one of its rows.
@@ -50,7 +50,7 @@ async fn negotiates_tls_with_ssl_request() {
     let mut raw = RawClient::open(front.sql_addr()).await;
     raw.send(&[8i32.to_be_bytes(), 80_877_103i32.to_be_bytes()].concat()).await;
     assert_eq!(raw.stream.read_u8().await.unwrap(), b'S');
-    assert_query_succeeds(encrypt(raw.stream, None).await.unwrap()).await;
+    assert_query_succeeds(connect_tls(raw.stream, None).await.unwrap()).await;
     // Plaintext sent together with the SSLRequest must not be treated as encrypted.
     let mut raw = RawClient::open(front.sql_addr()).await;
     let injected = startup(V3, &[("user", "atoll")]);
@@ -64,17 +64,17 @@ async fn negotiates_tls_with_ssl_request() {
 async fn accepts_direct_tls() {
     let front = front().await;
     let stream = TcpStream::connect(front.sql_addr()).await.unwrap();
-    assert_query_succeeds(encrypt(stream, Some(b"postgresql")).await.unwrap()).await;
+    assert_query_succeeds(connect_tls(stream, Some(b"postgresql")).await.unwrap()).await;
     // A client that offers a different ALPN protocol is rejected.
     let stream = TcpStream::connect(front.sql_addr()).await.unwrap();
-    assert!(encrypt(stream, Some(b"h2")).await.is_err());
+    assert!(connect_tls(stream, Some(b"h2")).await.is_err());
 }
 
 #[tokio::test]
 async fn serves_https() {
     let front = front().await;
     let stream = TcpStream::connect(front.http_addr()).await.unwrap();
-    let mut stream = encrypt(stream, None).await.unwrap();
+    let mut stream = connect_tls(stream, None).await.unwrap();
     stream.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await.unwrap();
     let mut response = Vec::new();
     let _ = stream.read_to_end(&mut response).await;

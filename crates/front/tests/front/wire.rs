@@ -4,7 +4,7 @@
 
 use crate::fake::{Fake, FakeDatabase, one_of_each};
 use crate::raw::{BackendMessage, RawClient, V3, bind, describe, execute, message, parse, query, startup, sync};
-use atoll_front::{FrontConfig, FrontHandle, Limits, Process, always, serve};
+use atoll_front::{FrontConfig, FrontHandle, Limits, Process, always_available, serve};
 use futures::{SinkExt, StreamExt, TryStreamExt, pin_mut};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,7 +30,8 @@ async fn front(limits: Limits) -> (FrontHandle, Arc<Fake>) {
         limits,
         ..FrontConfig::default()
     };
-    let handle = serve(config, always(Arc::new(FakeDatabase(fake.clone()))), Arc::new(NoStatus)).await.unwrap();
+    let handle =
+        serve(config, always_available(Arc::new(FakeDatabase(fake.clone()))), Arc::new(NoStatus)).await.unwrap();
     (handle, fake)
 }
 
@@ -113,9 +114,9 @@ async fn portals_return_rows_in_chunks() {
     let transaction = client.transaction().await.unwrap();
     let portal = transaction.bind("SELECT SERIES 2500", &[]).await.unwrap();
     let mut seen = Vec::new();
-    for want in [1200, 1200, 100, 0] {
+    for expected in [1200, 1200, 100, 0] {
         let rows = transaction.query_portal(&portal, 1200).await.unwrap();
-        assert_eq!(rows.len(), want);
+        assert_eq!(rows.len(), expected);
         seen.extend(rows.iter().map(|r| r.get::<_, i64>(0)));
     }
     assert_eq!(seen, (0..2500).collect::<Vec<_>>());
@@ -294,8 +295,8 @@ async fn copy_in_accepts_text_and_csv() {
             column.iter().map(|v| v.map(str::to_string)).collect::<Vec<_>>()
         })
         .collect();
-    let want = [Some("row 1"), None, Some("a\tb\\"), Some(""), Some("last"), Some("a,\"b\r\nc"), None, Some("")];
-    assert_eq!(texts, want.map(|t| t.map(str::to_string)));
+    let expected = [Some("row 1"), None, Some("a\tb\\"), Some(""), Some("last"), Some("a,\"b\r\nc"), None, Some("")];
+    assert_eq!(texts, expected.map(|t| t.map(str::to_string)));
 }
 
 #[tokio::test]
@@ -537,15 +538,15 @@ async fn shutdown_notifies_clients() {
     let mut busy = RawClient::ready(front.sql_addr()).await;
     busy.send(&query("SLEEP")).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let stopping = front.shutdown();
-    let watching = async {
+    let shutdown = front.shutdown();
+    let check_clients = async {
         assert_eq!(idle.next().await.unwrap().sqlstate(), "57P01");
         assert_eq!(idle.next().await, None);
         // The running statement is cancelled after the grace period.
         assert_eq!(busy.until_ready().await[0].sqlstate(), "57014");
         assert_eq!(busy.next().await.unwrap().sqlstate(), "57P01");
     };
-    tokio::join!(stopping, watching);
+    tokio::join!(shutdown, check_clients);
     assert_eq!(fake.sessions.load(Ordering::SeqCst), 0);
     assert!(tokio::net::TcpStream::connect(front.sql_addr()).await.is_err());
 }

@@ -352,7 +352,7 @@ impl Catalog {
 
     /// Returns the roles whose privileges `role` has: the role itself and those that it belongs to through INHERIT.
     pub fn inherited_roles(&self, role: &str) -> BTreeSet<&str> {
-        self.reachable_roles(role, |through| self.roles.get(through).is_some_and(|r| r.inherit))
+        self.reachable_roles(role, |member| self.roles.get(member).is_some_and(|r| r.inherit))
     }
 
     /// Returns true if `role` has the privileges of `other`.
@@ -373,22 +373,22 @@ impl Catalog {
 
     /// Returns `role` and all roles that it belongs to, directly or indirectly. A role's memberships are followed only
     /// if `should_follow` returns true for that role.
-    pub(super) fn reachable_roles(&self, role: &str, through: impl Fn(&str) -> bool) -> BTreeSet<&str> {
-        let mut found = BTreeSet::new();
-        let Some((role, _)) = self.roles.get_key_value(role) else { return found };
-        found.insert(role.as_str());
+    pub(super) fn reachable_roles(&self, role: &str, should_follow: impl Fn(&str) -> bool) -> BTreeSet<&str> {
+        let mut reachable = BTreeSet::new();
+        let Some((role, _)) = self.roles.get_key_value(role) else { return reachable };
+        reachable.insert(role.as_str());
         let mut pending = vec![role.as_str()];
         while let Some(member) = pending.pop() {
-            if !through(member) {
+            if !should_follow(member) {
                 continue;
             }
-            for (of, members) in &self.access.members {
-                if members.contains_key(member) && found.insert(of) {
-                    pending.push(of);
+            for (parent_role, members) in &self.access.members {
+                if members.contains_key(member) && reachable.insert(parent_role) {
+                    pending.push(parent_role);
                 }
             }
         }
-        found
+        reachable
     }
 
     /// Returns the privileges that `role` has on `object`.
@@ -412,7 +412,7 @@ impl Catalog {
     ///
     /// If `role` has the owner's privileges, the grantor is the owner. Otherwise it is whichever of `role` and its
     /// inherited roles can grant the most of `requested`.
-    pub fn grantor_for(&self, role: &str, object: Securable, wanted: Privileges) -> (String, Privileges) {
+    pub fn grantor_for(&self, role: &str, object: Securable, requested: Privileges) -> (String, Privileges) {
         let owner = self.owner(object);
         if self.has_privileges_of_role(role, owner) {
             return (owner.to_owned(), self.applicable_privileges(object));
@@ -420,7 +420,7 @@ impl Catalog {
         let list = self.effective_acl(object);
         let grantable_by = |grantor: &str| {
             let own = list.iter().filter(|e| e.grantee.as_deref() == Some(grantor));
-            own.fold(Privileges::NONE, |sum, e| sum.union(e.grantable)).intersection(wanted)
+            own.fold(Privileges::NONE, |sum, e| sum.union(e.grantable)).intersection(requested)
         };
         let mut best = (role.to_owned(), grantable_by(role));
         for other in self.inherited_roles(role) {

@@ -52,7 +52,7 @@ impl Catalog {
     pub fn apply(&self, command: &CatalogCommand) -> Result<Catalog> {
         let mut next = self.clone();
         next.apply_in_place(command)?;
-        if !matches!(command, CatalogCommand::Succession { .. }) {
+        if !matches!(command, CatalogCommand::Repartition { .. }) {
             next.abort_invalidated_repartitions(self);
         }
         next.check_lost_unchanged(self, command)?;
@@ -83,13 +83,13 @@ impl Catalog {
                 self.begin_move(table, fragment, from.as_deref(), to)
             }
             CatalogCommand::CancelMove { table, fragment } => self.cancel_move(table, fragment),
-            CatalogCommand::PromoteCopy { table, fragment, site } => self.promote_replica(table, fragment, site),
-            CatalogCommand::SetBehind { site, lost } => self.mark_site_stale(site, *lost),
+            CatalogCommand::PromoteReplica { table, fragment, site } => self.promote_replica(table, fragment, site),
+            CatalogCommand::MarkSiteStale { site, lost } => self.mark_site_stale(site, *lost),
             CatalogCommand::Rejoin { site } => self.rejoin(site),
-            CatalogCommand::LoseSite { site } => self.lose_site(site),
-            CatalogCommand::RebuildCopy { table, fragment, site } => self.rebuild_replica(table, fragment, site),
+            CatalogCommand::MarkSiteDataLost { site } => self.mark_site_data_lost(site),
+            CatalogCommand::RebuildReplica { table, fragment, site } => self.rebuild_replica(table, fragment, site),
             CatalogCommand::AcceptLoss { table, fragment, site } => self.accept_loss(table, fragment, site),
-            CatalogCommand::Succession { table, step } => self.apply_repartition_step(table, step),
+            CatalogCommand::Repartition { table, step } => self.apply_repartition_step(table, step),
             CatalogCommand::DropIndex { name } => self.drop_index(name),
             CatalogCommand::CreateView { name, columns, query, depends_on, replace } => {
                 self.create_view(name, columns, query, depends_on, *replace)
@@ -102,7 +102,7 @@ impl Catalog {
             CatalogCommand::DropSequence { name } => self.drop_sequence(name),
             CatalogCommand::RestartSequence { name } => self.restart_sequence(name),
             CatalogCommand::CreateBlobs => self.create_blobs(),
-            CatalogCommand::CreateAnswers => self.create_response_table(),
+            CatalogCommand::CreateResponseTable => self.create_response_table(),
             CatalogCommand::CreateEndpoint { definition, depends_on, replace } => {
                 self.create_endpoint(definition, depends_on, *replace)
             }
@@ -134,7 +134,7 @@ impl Catalog {
             CatalogCommand::Grant(grant) => self.grant(grant),
             CatalogCommand::Revoke { from, cascade } => self.revoke(from, *cascade),
             CatalogCommand::SetOwner { relation, owner } => self.set_owner(relation, owner),
-            CatalogCommand::TakeAccess { relation, from } => self.copy_access(relation, from),
+            CatalogCommand::CopyAccess { relation, from } => self.copy_access(relation, from),
             CatalogCommand::ReplaceTable { table, from } => self.replace_table(table, from),
             CatalogCommand::ReassignOwned { from, to } => self.reassign_owned(from, to),
             CatalogCommand::RevokeAll { role } => self.revoke_all(role),
@@ -208,26 +208,26 @@ impl Catalog {
 
     fn drop_site(&mut self, name: &str) -> Result<()> {
         if self.services.remove(name).is_some() {
-            return self.check_no_topics_at(name);
+            return self.check_no_topics_on(name);
         }
         let id = self.site_named(name)?;
         self.check_not_group_member(name)?;
-        let users: Vec<String> = self
+        let stored_fragments: Vec<String> = self
             .tables
             .values()
             .flat_map(|t| {
                 t.fragments
                     .iter()
-                    .filter(|f| f.all_replicas().any(|copy| copy == id))
+                    .filter(|f| f.all_replicas().any(|replica_site| replica_site == id))
                     .map(|f| format!("fragment {}", f.name))
             })
             .collect();
-        if !users.is_empty() {
+        if !stored_fragments.is_empty() {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
                 format!("cannot drop site \"{name}\" because it stores fragments"),
             )
-            .detail(dependencies::format_dependents(&users))
+            .detail(dependencies::format_dependents(&stored_fragments))
             .hint("Drop these tables or fragments first."));
         }
         if self.sites.len() == 1 {
@@ -338,7 +338,7 @@ impl Catalog {
             }
             None => return Err(names::no_relation(relation)),
         };
-        let part = match column {
+        let column_number = match column {
             None => 0,
             Some(column) => {
                 let table = self.tables.get(&id).ok_or_else(|| {
@@ -356,8 +356,8 @@ impl Catalog {
         };
         let comments = self.comments.entry(id).or_default();
         match text.filter(|t| !t.is_empty()) {
-            Some(text) => comments.insert(part, text.into()),
-            None => comments.remove(&part),
+            Some(text) => comments.insert(column_number, text.into()),
+            None => comments.remove(&column_number),
         };
         Ok(())
     }
@@ -365,13 +365,15 @@ impl Catalog {
     /// Removes the comments of dropped relations and columns.
     fn remove_orphaned_comments(&mut self) {
         let Catalog { comments, tables, views, sequences, .. } = self;
-        comments.retain(|id, parts| {
+        comments.retain(|id, column_comments| {
             if let Some(table) = tables.get(id) {
-                parts.retain(|part, _| *part == 0 || table.columns.iter().any(|c| u32::from(c.id.0) == *part));
+                column_comments.retain(|column_number, _| {
+                    *column_number == 0 || table.columns.iter().any(|c| u32::from(c.id.0) == *column_number)
+                });
             } else if !views.contains_key(id) && !sequences.contains_key(id) {
                 return false;
             }
-            !parts.is_empty()
+            !column_comments.is_empty()
         });
     }
 }
@@ -443,10 +445,10 @@ fn check_option_names(
     example: &str,
 ) -> Result<()> {
     let invalid = |message| Error::new(ErrorKind::InvalidParameterValue, message);
-    let (engine, known) = (engine.name(), [required, optional].concat());
-    if let Some(option) = options.keys().find(|option| !known.contains(&option.as_str())) {
+    let (engine, valid_options) = (engine.name(), [required, optional].concat());
+    if let Some(option) = options.keys().find(|option| !valid_options.contains(&option.as_str())) {
         return Err(invalid(format!("unrecognized site option \"{option}\""))
-            .detail(format!("Valid options for engine {engine} are: {}.", known.join(", "))));
+            .detail(format!("Valid options for engine {engine} are: {}.", valid_options.join(", "))));
     }
     match required.iter().find(|option| !options.contains_key(**option)) {
         Some(option) => Err(invalid(format!("option \"{option}\" is required for engine {engine}"))

@@ -102,7 +102,8 @@ pub enum CatalogCommand {
         fragment: String,
     },
     /// Promotes joining replicas to serving replicas. The caller must have completed their backfill.
-    PromoteCopy {
+    #[serde(rename = "PromoteCopy")]
+    PromoteReplica {
         /// The table.
         table: String,
         /// The fragment, together with the corresponding ones of co-located tables.
@@ -112,7 +113,8 @@ pub enum CatalogCommand {
     },
     /// Marks replicas on an unavailable site stale. Applies to joining replicas, and to serving replicas if the table
     /// allows it and another serving replica exists.
-    SetBehind {
+    #[serde(rename = "SetBehind")]
+    MarkSiteStale {
         /// The site.
         site: String,
         /// True if the site is permanently lost. The tables' `on_replica_down` setting is then ignored.
@@ -125,12 +127,14 @@ pub enum CatalogCommand {
     },
     /// Records that a site has lost committed writes. Its replicas become stale, and fragments with no other replica
     /// become lost.
-    LoseSite {
+    #[serde(rename = "LoseSite")]
+    MarkSiteDataLost {
         /// The site.
         site: String,
     },
     /// REBUILD FRAGMENT. Marks a serving replica stale so that it catches up from the others.
-    RebuildCopy {
+    #[serde(rename = "RebuildCopy")]
+    RebuildReplica {
         /// The table.
         table: String,
         /// The fragment, together with the corresponding ones of co-located tables.
@@ -148,7 +152,8 @@ pub enum CatalogCommand {
         site: String,
     },
     /// A step of a repartition: a split, a merge, or salting a key.
-    Succession {
+    #[serde(rename = "Succession")]
+    Repartition {
         /// The root table of the co-located group.
         table: String,
         /// The step.
@@ -189,7 +194,8 @@ pub enum CatalogCommand {
     /// Creates the blob metadata table, unless it exists.
     CreateBlobs,
     /// Creates the table of stored responses to requests with an `Idempotency-Key`, unless it exists.
-    CreateAnswers,
+    #[serde(rename = "CreateAnswers")]
+    CreateResponseTable,
     /// CREATE ENDPOINT
     CreateEndpoint {
         /// The endpoint's definition.
@@ -335,7 +341,8 @@ pub enum CatalogCommand {
         owner: String,
     },
     /// Copies the owner and privileges of a relation to its replacement.
-    TakeAccess {
+    #[serde(rename = "TakeAccess")]
+    CopyAccess {
         /// The replacement.
         relation: String,
         /// The relation to copy from.

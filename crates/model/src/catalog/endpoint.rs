@@ -205,7 +205,7 @@ impl EndpointDefinition {
 
     /// Returns true if the parameter `name` receives the entire request body.
     pub fn is_body(&self, name: &str) -> bool {
-        name == Self::BODY && self.method != Method::Get && !self.path_parameters().any(|own| own == name)
+        name == Self::BODY && self.method != Method::Get && !self.path_parameters().any(|parameter| parameter == name)
     }
 
     /// Returns the type of a parameter if its name determines it.
@@ -215,16 +215,16 @@ impl EndpointDefinition {
 
     /// Matches a request path against the template and returns the values of the path parameters.
     pub fn match_path<'r>(&self, request: &[&'r str]) -> Option<Vec<(&str, &'r str)>> {
-        let mut own = path_segments(&self.path);
-        let mut found = vec![];
-        for wanted in request {
-            match own.next()? {
-                PathSegment::Text(text) if text == *wanted => {}
-                PathSegment::Parameter(name) if !wanted.is_empty() => found.push((name, *wanted)),
+        let mut template = path_segments(&self.path);
+        let mut parameters = vec![];
+        for segment in request {
+            match template.next()? {
+                PathSegment::Text(text) if text == *segment => {}
+                PathSegment::Parameter(name) if !segment.is_empty() => parameters.push((name, *segment)),
                 _ => return None,
             }
         }
-        own.next().is_none().then_some(found)
+        template.next().is_none().then_some(parameters)
     }
 
     /// Returns true if the path is under `/data` or `/cluster`, in which case only an administrator may own the
@@ -241,13 +241,13 @@ impl EndpointDefinition {
 
     /// Returns true if some request matches both endpoints.
     pub fn overlaps(&self, other: &EndpointDefinition) -> bool {
-        let fit = |(a, b)| match (a, b) {
+        let are_compatible = |(a, b)| match (a, b) {
             (PathSegment::Text(a), PathSegment::Text(b)) => a == b,
             _ => true,
         };
         self.method == other.method
             && path_segments(&self.path).count() == path_segments(&other.path).count()
-            && path_segments(&self.path).zip(path_segments(&other.path)).all(fit)
+            && path_segments(&self.path).zip(path_segments(&other.path)).all(are_compatible)
     }
 
     /// Validates the definition.
@@ -341,14 +341,14 @@ impl Catalog {
 
     /// Returns the best-matching endpoint for each method, given the segments of a request path.
     pub fn endpoints_at(&self, request: &[&str]) -> Vec<&Arc<Endpoint>> {
-        let mut found: Vec<&Arc<Endpoint>> =
+        let mut matches: Vec<&Arc<Endpoint>> =
             self.endpoints.values().filter(|endpoint| self.serves(endpoint, request)).collect();
-        found.sort_by_key(|endpoint| {
+        matches.sort_by_key(|endpoint| {
             let shape = path_segments(&endpoint.definition.path).map(|part| matches!(part, PathSegment::Parameter(_)));
             (endpoint.definition.method, shape.collect::<Vec<_>>())
         });
-        found.dedup_by_key(|endpoint| endpoint.definition.method);
-        found
+        matches.dedup_by_key(|endpoint| endpoint.definition.method);
+        matches
     }
 
     /// Returns true if an endpoint may serve a request. The check uses the request's path rather than the endpoint's,
@@ -385,7 +385,7 @@ impl Catalog {
 
     /// Returns another endpoint that matches the same requests as `new` with equal priority, if any.
     pub(super) fn conflicting_endpoint(&self, new: &EndpointDefinition) -> Option<&Arc<Endpoint>> {
-        let same = |a: PathSegment<'_>, b: PathSegment<'_>| match (a, b) {
+        let is_equivalent = |a: PathSegment<'_>, b: PathSegment<'_>| match (a, b) {
             (PathSegment::Parameter(_), PathSegment::Parameter(_)) => true,
             (a, b) => a == b,
         };
@@ -394,7 +394,7 @@ impl Catalog {
             other.method == new.method
                 && other.path != new.path
                 && path_segments(&other.path).count() == path_segments(&new.path).count()
-                && path_segments(&other.path).zip(path_segments(&new.path)).all(|(a, b)| same(a, b))
+                && path_segments(&other.path).zip(path_segments(&new.path)).all(|(a, b)| is_equivalent(a, b))
         })
     }
 }
@@ -428,17 +428,17 @@ mod tests {
             catalog = create(&catalog, Method::Get, path)?;
         }
         catalog = create(&catalog, Method::Post, "/a/{x}/{y}")?;
-        let at = |request: &[&str]| -> Vec<String> {
+        let names_at = |request: &[&str]| -> Vec<String> {
             catalog.endpoints_at(request).iter().map(|endpoint| endpoint.definition.name()).collect()
         };
-        assert_eq!(at(&["a", "b", "c"]), ["GET /a/b/{y}", "POST /a/{x}/{y}"]);
-        assert_eq!(at(&["a", "x", "c"]), ["GET /a/{x}/c", "POST /a/{x}/{y}"]);
-        assert_eq!(at(&["a", "x", "y"]), ["GET /a/{x}/{y}", "POST /a/{x}/{y}"]);
-        assert_eq!(at(&["a"]), ["GET /a"]);
-        assert_eq!(at(&[""]), ["GET /"]);
-        assert!(at(&["a", ""]).is_empty() && at(&["a", "", "y"]).is_empty() && at(&["b"]).is_empty());
-        let found = catalog.endpoints_at(&["a", "x", "c"]);
-        assert_eq!(found[0].definition.match_path(&["a", "x", "c"]), Some(vec![("x", "x")]));
+        assert_eq!(names_at(&["a", "b", "c"]), ["GET /a/b/{y}", "POST /a/{x}/{y}"]);
+        assert_eq!(names_at(&["a", "x", "c"]), ["GET /a/{x}/c", "POST /a/{x}/{y}"]);
+        assert_eq!(names_at(&["a", "x", "y"]), ["GET /a/{x}/{y}", "POST /a/{x}/{y}"]);
+        assert_eq!(names_at(&["a"]), ["GET /a"]);
+        assert_eq!(names_at(&[""]), ["GET /"]);
+        assert!(names_at(&["a", ""]).is_empty() && names_at(&["a", "", "y"]).is_empty() && names_at(&["b"]).is_empty());
+        let matches = catalog.endpoints_at(&["a", "x", "c"]);
+        assert_eq!(matches[0].definition.match_path(&["a", "x", "c"]), Some(vec![("x", "x")]));
         Ok(())
     }
 
@@ -498,9 +498,9 @@ mod tests {
     #[test]
     fn a_catalog_without_endpoints_can_be_read_by_earlier_versions() -> Result<()> {
         let before = Catalog::initial();
-        let with = create(&before, Method::Get, "/a")?;
-        let dropped = with.apply(&CatalogCommand::DropEndpoint { name: "GET /a".to_owned() })?;
-        assert_eq!((before.written_format(), with.written_format(), dropped.written_format()), (2, 3, 2));
+        let with_endpoint = create(&before, Method::Get, "/a")?;
+        let dropped = with_endpoint.apply(&CatalogCommand::DropEndpoint { name: "GET /a".to_owned() })?;
+        assert_eq!((before.written_format(), with_endpoint.written_format(), dropped.written_format()), (2, 3, 2));
         let text = serde_json::to_string(&dropped).map_err(|e| Error::internal(e.to_string()))?;
         assert!(!text.contains("\"endpoints\""), "{text}");
         Ok(())

@@ -91,9 +91,9 @@ impl GroupOptions {
     /// Formats site names as the value of the `members` option.
     pub fn format_members<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
         let is_plain = |name: &str| name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_');
-        let written =
+        let quote =
             |name: &str| if is_plain(name) { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) };
-        names.into_iter().map(written).collect::<Vec<_>>().join(", ")
+        names.into_iter().map(quote).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -113,7 +113,7 @@ fn members(list: Option<&String>) -> Result<Vec<String>> {
     if names.iter().any(String::is_empty) {
         return Err(invalid_value("members", list).hint(example));
     }
-    if let Some((_, duplicate)) = names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
+    if let Some((_, duplicate)) = names.iter().enumerate().find(|(position, name)| names[..*position].contains(name)) {
         return Err(invalid(format!("site \"{duplicate}\" is named more than once")));
     }
     if !GroupOptions::SIZES.contains(&names.len()) {

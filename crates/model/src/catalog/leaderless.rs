@@ -95,7 +95,7 @@ impl LeaderlessOptions {
     }
 
     /// Applies the options that are set in `change`.
-    pub fn change(&mut self, change: LeaderlessChange) {
+    pub fn apply_change(&mut self, change: LeaderlessChange) {
         self.write_quorum = change.write_quorum.unwrap_or(self.write_quorum);
         self.read_quorum = change.read_quorum.unwrap_or(self.read_quorum);
         self.sloppy_quorum = change.sloppy_quorum.unwrap_or(self.sloppy_quorum);
@@ -129,11 +129,11 @@ impl Merge {
 impl Topology {
     /// Returns true if changes propagate directly from `from` to `to`, given the sites of all replicas of the fragment.
     pub fn propagates(&self, from: SiteId, to: SiteId, replicas: &[SiteId]) -> bool {
-        let oldest = replicas.iter().copied().min();
+        let lowest_site = replicas.iter().copied().min();
         match self {
             Topology::Mesh => true,
-            Topology::Ring => replicas.iter().copied().filter(|site| *site > from).min().or(oldest) == Some(to),
-            Topology::Star => oldest == Some(from) || oldest == Some(to),
+            Topology::Ring => replicas.iter().copied().filter(|site| *site > from).min().or(lowest_site) == Some(to),
+            Topology::Star => lowest_site == Some(from) || lowest_site == Some(to),
             Topology::Edges(edges) => edges.contains(&(from, to)) || self.unreachable_pair(replicas).is_some(),
         }
     }

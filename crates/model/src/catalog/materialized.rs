@@ -33,7 +33,7 @@ pub struct RefreshSettings {
 
 impl RefreshSettings {
     /// Returns the settings of a session with this time zone and date style.
-    pub fn of(zone: &Zone) -> Self {
+    pub fn from_zone(zone: &Zone) -> Self {
         RefreshSettings { time_zone: zone.name().to_owned(), date_style: zone.dates().to_string() }
     }
 }

@@ -339,8 +339,8 @@ impl Catalog {
         match self.names.get(name)? {
             NamedObject::Fragment(id) => {
                 let table = self.tables.get(id)?;
-                let at = table.fragments.iter().position(|f| f.name == name)?;
-                Some((table, at))
+                let position = table.fragments.iter().position(|f| f.name == name)?;
+                Some((table, position))
             }
             _ => None,
         }

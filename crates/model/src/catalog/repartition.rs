@@ -25,7 +25,8 @@ pub struct RepartitionState {
     pub generation: u64,
     /// The repartition in progress, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub succession: Option<Repartition>,
+    #[serde(rename = "succession")]
+    pub in_progress: Option<Repartition>,
 }
 
 impl RepartitionState {
@@ -41,7 +42,8 @@ pub struct Repartition {
     /// The fragments being replaced. The first target takes the position of the first source.
     pub sources: Vec<FragmentId>,
     /// The target fragments.
-    pub heirs: Fragments,
+    #[serde(rename = "heirs")]
+    pub targets: Fragments,
     /// True if the repartition was started automatically because of load.
     pub by_load: bool,
 }
@@ -75,41 +77,44 @@ pub enum RepartitionStep {
     /// Creates the target fragments, which receive writes from then on.
     Begin {
         /// The operation to perform.
-        reshape: RepartitionOp,
+        #[serde(rename = "reshape")]
+        operation: RepartitionOp,
         /// True if the repartition is started automatically because of load.
         by_load: bool,
         /// Unavailable sites. A target is placed on one only if the source is already there.
-        down: Vec<SiteId>,
+        #[serde(rename = "down")]
+        down_sites: Vec<SiteId>,
     },
     /// Replaces the sources with the targets. The caller must have completed their backfill.
     Switch,
     /// Aborts the repartition and drops the targets.
-    GiveUp,
+    #[serde(rename = "GiveUp")]
+    Abort,
 }
 
 impl Table {
     /// Returns the repartition in progress if the fragment at `position` is one of its sources.
-    pub fn repartition_of(&self, at: usize) -> Option<&Repartition> {
-        let repartition = self.splitting.succession.as_ref()?;
-        repartition.sources.contains(&self.fragments.get(at)?.id).then_some(repartition)
+    pub fn repartition_of(&self, position: usize) -> Option<&Repartition> {
+        let repartition = self.repartitioning.in_progress.as_ref()?;
+        repartition.sources.contains(&self.fragments.get(position)?.id).then_some(repartition)
     }
 
     /// Returns the positions of the source fragments of the repartition in progress.
     pub fn source_positions(&self) -> Vec<usize> {
-        let sources = self.splitting.succession.iter().flat_map(|repartition| &repartition.sources);
+        let sources = self.repartitioning.in_progress.iter().flat_map(|repartition| &repartition.sources);
         sources.filter_map(|id| self.fragment_position(*id)).collect()
     }
 
     /// Returns the target fragments of the repartition in progress.
     pub fn target_fragments(&self) -> &[Fragment] {
-        self.splitting.succession.as_ref().map_or(&[], |repartition| &repartition.heirs)
+        self.repartitioning.in_progress.as_ref().map_or(&[], |repartition| &repartition.targets)
     }
 
     /// Returns the index of the target fragment for a row of a source fragment, or `None` if it depends on the parent
     /// row.
     pub fn target_of(&self, row: &[Value]) -> Option<usize> {
-        let values = |positions: Vec<usize>| positions.into_iter().map(|at| &row[at]).collect::<Vec<_>>();
-        let targets = &self.splitting.succession.as_ref()?.heirs;
+        let values = |positions: Vec<usize>| positions.into_iter().map(|position| &row[position]).collect::<Vec<_>>();
+        let targets = &self.repartitioning.in_progress.as_ref()?.targets;
         targets.find(&values(self.fragmentation_positions()), &values(self.key_positions()))
     }
 
@@ -127,13 +132,14 @@ impl FragmentBounds {
     pub fn merged_with(&self, upper: &FragmentBounds) -> Option<FragmentBounds> {
         use FragmentBounds::{Hash, Range};
         match (self, upper) {
-            (Hash { modulus, remainder }, Hash { modulus: same, remainder: other }) => {
+            (Hash { modulus, remainder }, Hash { modulus: upper_modulus, remainder: other }) => {
                 let half = modulus / 2;
-                let are_halves = modulus == same && modulus % 2 == 0 && other.checked_sub(*remainder) == Some(half);
+                let are_halves =
+                    modulus == upper_modulus && modulus % 2 == 0 && other.checked_sub(*remainder) == Some(half);
                 are_halves.then_some(Hash { modulus: half, remainder: *remainder })
             }
-            (Range { from, to: end }, Range { from: beginning, to }) => {
-                crate::compare_bounds(end, beginning).is_eq().then(|| Range { from: from.clone(), to: to.clone() })
+            (Range { from, to: end }, Range { from: start, to }) => {
+                crate::compare_bounds(end, start).is_eq().then(|| Range { from: from.clone(), to: to.clone() })
             }
             _ => None,
         }

@@ -47,7 +47,8 @@ pub struct Table {
     pub on_replica_down: OnReplicaDown,
     /// The state of fragment splits and merges.
     #[serde(default, skip_serializing_if = "RepartitionState::is_unused")]
-    pub splitting: RepartitionState,
+    #[serde(rename = "splitting")]
+    pub repartitioning: RepartitionState,
 }
 
 /// A column.
@@ -177,7 +178,8 @@ pub struct Fragment {
     /// Replicas that were marked stale because their site was down. They are neither read nor written, and pass through
     /// `joining` before they serve again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub behind: BTreeMap<SiteId, PendingReplica>,
+    #[serde(rename = "behind")]
+    pub stale_replicas: BTreeMap<SiteId, PendingReplica>,
     /// True if no replica is known to have all committed rows. The fragment is neither read nor written until an
     /// operator accepts the loss.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -209,7 +211,7 @@ pub enum OnReplicaDown {
 impl Fragment {
     /// Returns the sites of all replicas, whether serving or not.
     pub fn all_replicas(&self) -> impl Iterator<Item = SiteId> {
-        self.written_replicas().chain(self.behind.keys().copied())
+        self.written_replicas().chain(self.stale_replicas.keys().copied())
     }
 
     /// Returns the sites of the replicas that receive writes.
@@ -219,7 +221,7 @@ impl Fragment {
 
     /// Returns true if any replica has missed writes and has not caught up yet.
     pub fn has_stale_replicas(&self) -> bool {
-        !self.behind.is_empty() || self.joining.values().any(|copy| copy.stale)
+        !self.stale_replicas.is_empty() || self.joining.values().any(|replica| replica.stale)
     }
 }
 
@@ -298,18 +300,18 @@ impl Table {
     /// Returns true if the two definitions differ only in the placement and handling of replicas.
     pub fn eq_ignoring_replicas(&self, other: &Table) -> bool {
         let ids = |t: &Table| t.fragments.iter().map(|f| f.id).collect::<Vec<_>>();
-        let bare = |t: &Table| Table {
+        let without_replicas = |t: &Table| Table {
             fragments: Fragments::default(),
-            splitting: RepartitionState::default(),
+            repartitioning: RepartitionState::default(),
             on_replica_down: OnReplicaDown::default(),
             ..t.clone()
         };
-        ids(self) == ids(other) && bare(self) == bare(other)
+        ids(self) == ids(other) && without_replicas(self) == without_replicas(other)
     }
 
     /// Returns true if rows with equal values in `columns` are always in the same fragment, so that uniqueness can be
     /// checked locally.
-    pub fn confines_to_fragment(&self, columns: &[ColumnId]) -> bool {
+    pub fn is_fragment_local(&self, columns: &[ColumnId]) -> bool {
         if self.fragments.are_salted() && !self.key.iter().all(|c| columns.contains(c)) {
             return false;
         }

@@ -30,7 +30,8 @@ pub struct Topic {
     /// The minimum time for which events are retained, in seconds. `None` retains them indefinitely.
     pub retention: Option<u64>,
     /// The queue tables of pending events, one per consumer. Each receives the ID of every new event.
-    pub waiting: Vec<RelationId>,
+    #[serde(rename = "waiting")]
+    pub queue_tables: Vec<RelationId>,
     /// The broker that stores the events, or `None` if the table stores them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broker: Option<BrokerTopic>,
@@ -74,9 +75,11 @@ pub struct Consumer {
     /// The topic.
     pub topic: RelationId,
     /// The queue table, which holds the pending events or, for a broker-backed topic, the offsets.
-    pub waiting: RelationId,
+    #[serde(rename = "waiting")]
+    pub queue_table: RelationId,
     /// The table of dead-lettered events.
-    pub rejected: RelationId,
+    #[serde(rename = "rejected")]
+    pub dead_letter_table: RelationId,
     /// The relations that its statements reference, including the topic. They cannot be dropped while the consumer
     /// exists.
     pub depends_on: Vec<RelationId>,
@@ -88,19 +91,19 @@ impl ConsumerDefinition {
     pub const MAX_NAME_BYTES: usize = 40;
 
     /// Returns the name of the consumer's queue table.
-    pub fn waiting(&self) -> String {
+    pub fn queue_table_name(&self) -> String {
         format!("{SYSTEM_SCHEMA}waiting_{}", self.name)
     }
 
     /// Returns the name of the table of dead-lettered events.
-    pub fn rejected(&self) -> String {
+    pub fn dead_letter_table_name(&self) -> String {
         format!("{SYSTEM_SCHEMA}rejected_{}", self.name)
     }
 
     /// Returns the definitions of the queue table and the dead-letter table, in that order.
     pub(super) fn tables(&self) -> [NewTable; 2] {
-        let table = |name: String, further: Vec<NewColumn>| {
-            let columns = std::iter::once(NewColumn::required(EVENT_ID, SqlType::Uuid)).chain(further).collect();
+        let table = |name: String, extra_columns: Vec<NewColumn>| {
+            let columns = std::iter::once(NewColumn::required(EVENT_ID, SqlType::Uuid)).chain(extra_columns).collect();
             let mut table = NewTable::system_table(name, columns, &[EVENT_ID]);
             // Deleting an event also deletes its pending or dead-letter entry.
             table.foreign_keys.push(NewForeignKey {
@@ -115,7 +118,7 @@ impl ConsumerDefinition {
             table.fragmentation = NewFragmentation::Derived { parent: self.topic.clone(), column: EVENT_ID.to_owned() };
             table
         };
-        [table(self.waiting(), vec![]), table(self.rejected(), rejection_columns())]
+        [table(self.queue_table_name(), vec![]), table(self.dead_letter_table_name(), dead_letter_columns())]
     }
 
     /// Returns the definitions of the offset table and the dead-letter table for a broker-backed topic.
@@ -136,14 +139,17 @@ impl ConsumerDefinition {
         ];
         // Tables from older releases lack this column, so it must remain last.
         let key = vec![NewColumn { not_null: false, ..NewColumn::required("record_key", SqlType::Bytea) }];
-        let rejected =
-            table(self.rejected(), [record, rejection_columns(), key].concat(), &["partition", "record_offset"]);
-        [table(self.waiting(), offsets, &["partition"]), rejected]
+        let dead_letters = table(
+            self.dead_letter_table_name(),
+            [record, dead_letter_columns(), key].concat(),
+            &["partition", "record_offset"],
+        );
+        [table(self.queue_table_name(), offsets, &["partition"]), dead_letters]
     }
 }
 
 /// Returns the columns that record why an event was dead-lettered.
-fn rejection_columns() -> Vec<NewColumn> {
+fn dead_letter_columns() -> Vec<NewColumn> {
     vec![
         NewColumn::required("rejected_at", SqlType::TimestampTz(None)),
         NewColumn::required("sqlstate", SqlType::Text),

@@ -39,18 +39,20 @@ struct Index {
 }
 
 impl Index {
-    fn of(list: &[Fragment]) -> Index {
+    fn build(list: &[Fragment]) -> Index {
         let mut index = Index::default();
-        for (at, fragment) in list.iter().enumerate() {
+        for (position, fragment) in list.iter().enumerate() {
             match &fragment.bounds {
-                FragmentBounds::All | FragmentBounds::Default => index.fallback = index.fallback.or(Some(at)),
+                FragmentBounds::All | FragmentBounds::Default => index.fallback = index.fallback.or(Some(position)),
                 FragmentBounds::List(values) => {
-                    index.listed.extend(values.iter().enumerate().map(|(n, value)| (hash_values(&[value]), (at, n))));
+                    index
+                        .listed
+                        .extend(values.iter().enumerate().map(|(n, value)| (hash_values(&[value]), (position, n))));
                 }
-                FragmentBounds::Range { .. } => index.ranges.push(at),
-                FragmentBounds::Hash { modulus, remainder } => index.hashed.push(((*modulus, *remainder), at)),
+                FragmentBounds::Range { .. } => index.ranges.push(position),
+                FragmentBounds::Hash { modulus, remainder } => index.hashed.push(((*modulus, *remainder), position)),
                 FragmentBounds::Bucket { key, bucket, .. } => {
-                    index.buckets.push((hash_values(&key.iter().collect::<Vec<_>>()), (*bucket, at)));
+                    index.buckets.push((hash_values(&key.iter().collect::<Vec<_>>()), (*bucket, position)));
                 }
                 FragmentBounds::Derived(_) => {}
             }
@@ -81,7 +83,7 @@ fn equal_range<K: Ord + Copy, V: Copy>(list: &[(K, V)], key: K) -> impl Iterator
 
 impl Fragments {
     fn index(&self) -> &Index {
-        self.index.get_or_init(|| Box::new(Index::of(&self.list)))
+        self.index.get_or_init(|| Box::new(Index::build(&self.list)))
     }
 
     /// Returns true if any key is salted.
@@ -105,10 +107,13 @@ impl Fragments {
         if !self.are_salted() {
             return vec![];
         }
-        let matches_key = |at: &usize| {
-            self.list[*at].bounds.salted_key().is_some_and(|own| own.iter().zip(key).all(|(a, b)| a.matches(b)))
+        let matches_key = |position: &usize| {
+            self.list[*position]
+                .bounds
+                .salted_key()
+                .is_some_and(|salted_key| salted_key.iter().zip(key).all(|(a, b)| a.matches(b)))
         };
-        equal_range(&self.index().buckets, hash_values(key)).map(|(_, at)| at).filter(matches_key).collect()
+        equal_range(&self.index().buckets, hash_values(key)).map(|(_, position)| position).filter(matches_key).collect()
     }
 
     /// Returns the position of the fragment whose bounds contain `key`. That fragment stores the key's rows unless the
@@ -121,12 +126,13 @@ impl Fragments {
         };
         let listed = || {
             let value = key.first().filter(|_| !index.listed.is_empty())?;
-            let has = |(at, n): &(usize, usize)| matches!(&self.list[*at].bounds, FragmentBounds::List(values) if values[*n].matches(value));
-            equal_range(&index.listed, *hash).find(has).map(|(at, _)| at)
+            let has_value = |(position, n): &(usize, usize)| matches!(&self.list[*position].bounds, FragmentBounds::List(values) if values[*n].matches(value));
+            equal_range(&index.listed, *hash).find(has_value).map(|(position, _)| position)
         };
         let ranged = || {
-            let begun = index.ranges.partition_point(|at| compare_bound(key, range(&self.list[*at]).0).is_ge());
-            let last = index.ranges[begun.checked_sub(1)?];
+            let started_ranges =
+                index.ranges.partition_point(|position| compare_bound(key, range(&self.list[*position]).0).is_ge());
+            let last = index.ranges[started_ranges.checked_sub(1)?];
             let is_inside = compare_bound(key, range(&self.list[last]).1) == Ordering::Less;
             (is_inside && !key.iter().any(|value| value.is_null())).then_some(last)
         };
@@ -135,13 +141,13 @@ impl Fragments {
 
     /// Returns `position` and the positions of the buckets of all salted keys within that fragment's bounds. Together
     /// they hold all rows that the fragment's name refers to.
-    pub fn with_buckets(&self, at: usize) -> Vec<usize> {
+    pub fn with_buckets(&self, position: usize) -> Vec<usize> {
         let is_within = |other: &usize| {
             let key = self.list[*other].bounds.salted_key();
-            key.is_some_and(|key| self.containing_fragment(&key.iter().collect::<Vec<_>>()) == Some(at))
+            key.is_some_and(|key| self.containing_fragment(&key.iter().collect::<Vec<_>>()) == Some(position))
         };
-        let buckets = self.index().buckets.iter().map(|(_, (_, at))| *at);
-        let mut all: Vec<usize> = buckets.filter(is_within).chain([at]).collect();
+        let buckets = self.index().buckets.iter().map(|(_, (_, position))| *position);
+        let mut all: Vec<usize> = buckets.filter(is_within).chain([position]).collect();
         all.sort_unstable();
         all
     }

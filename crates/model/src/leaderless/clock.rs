@@ -30,14 +30,14 @@ impl Clock {
 
     /// Returns the entry for `site`.
     pub fn get(&self, site: SiteId) -> u64 {
-        self.0.iter().find(|(known, _)| *known == site).map_or(0, |(_, number)| *number)
+        self.0.iter().find(|(entry_site, _)| *entry_site == site).map_or(0, |(_, number)| *number)
     }
 
     /// Raises the entry for `site` to at least `number`.
     pub fn raise(&mut self, site: SiteId, number: u64) {
-        match self.0.binary_search_by_key(&site, |(known, _)| *known) {
-            Ok(at) => self.0[at].1 = self.0[at].1.max(number),
-            Err(at) if number > 0 => self.0.insert(at, (site, number)),
+        match self.0.binary_search_by_key(&site, |(entry_site, _)| *entry_site) {
+            Ok(position) => self.0[position].1 = self.0[position].1.max(number),
+            Err(position) if number > 0 => self.0.insert(position, (site, number)),
             Err(_) => {}
         }
     }

@@ -7,8 +7,11 @@ use std::collections::BTreeMap;
 
 /// Formats a row as a JSON object, omitting the siblings column.
 pub(super) fn row(rules: Rules<'_>, row: &[Value]) -> String {
-    let shown = rules.columns().filter(|(.., treatment)| *treatment != ColumnResolution::Siblings).map(|(at, ..)| at);
-    object(&members(rules, row, shown))
+    let positions = rules
+        .columns()
+        .filter(|(.., resolution)| *resolution != ColumnResolution::Siblings)
+        .map(|(position, ..)| position);
+    object(&members(rules, row, positions))
 }
 
 pub(super) fn key(rules: Rules<'_>, row: &[Value]) -> String {
@@ -24,8 +27,8 @@ pub(super) fn members(
     row: &[Value],
     positions: impl IntoIterator<Item = usize>,
 ) -> BTreeMap<String, String> {
-    let columns = positions.into_iter().map(|at| (&rules.table.columns[at], &row[at]));
-    columns.map(|(column, of)| (column.name.clone(), value(&column.ty, of))).collect()
+    let columns = positions.into_iter().map(|position| (&rules.table.columns[position], &row[position]));
+    columns.map(|(column, datum)| (column.name.clone(), value(&column.ty, datum))).collect()
 }
 
 pub(super) fn object(members: &BTreeMap<String, String>) -> String {
@@ -43,16 +46,16 @@ pub(super) fn array(items: &[String]) -> String {
     format!("[{}]", items.join(", "))
 }
 
-fn value(ty: &SqlType, of: &Value) -> String {
-    match (ty, of) {
+fn value(ty: &SqlType, datum: &Value) -> String {
+    match (ty, datum) {
         (_, Value::Null) => "null".to_owned(),
         (_, Value::Bool(flag)) => flag.to_string(),
         (SqlType::Json | SqlType::Jsonb, Value::Text(json)) => json.clone(),
         (SqlType::Array(item), Value::Array(items)) => array(&items.iter().map(|x| value(item, x)).collect::<Vec<_>>()),
-        (_, Value::Int2(_) | Value::Int4(_) | Value::Int8(_) | Value::Numeric(..)) => text::to_text(ty, of),
-        (_, Value::Float4(number)) if number.is_finite() => text::to_text(ty, of),
-        (_, Value::Float8(number)) if number.is_finite() => text::to_text(ty, of),
-        _ => string(&text::to_text(ty, of)),
+        (_, Value::Int2(_) | Value::Int4(_) | Value::Int8(_) | Value::Numeric(..)) => text::to_text(ty, datum),
+        (_, Value::Float4(number)) if number.is_finite() => text::to_text(ty, datum),
+        (_, Value::Float8(number)) if number.is_finite() => text::to_text(ty, datum),
+        _ => string(&text::to_text(ty, datum)),
     }
 }
 

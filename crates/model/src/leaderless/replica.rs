@@ -12,13 +12,13 @@ pub enum ReplicaRole {
     /// No transfer has been received yet. The replica is complete if it was created with its fragment, and empty if it
     /// was added later.
     #[default]
-    Untouched,
+    Initial,
     /// A complete replica.
-    Whole,
+    Complete,
     /// A stand-in: a site without a replica that stores only the changes for a replica that is down (hinted handoff).
     StandIn,
     /// An invalid replica, which has lost writes or is being backfilled.
-    Void,
+    Invalid,
 }
 
 /// The replication progress of a replica.
@@ -35,7 +35,7 @@ pub struct ReplicaProgress {
     /// Every replica has reached this position, so tombstones up to it may be purged.
     pub floor: Clock,
     /// The highest stamp of any purged tombstone.
-    pub forgotten: u64,
+    pub max_purged_stamp: u64,
     /// The store's timestamp of the last completed transfer.
     pub merged_at: u64,
 }
@@ -54,8 +54,8 @@ impl SchemaFingerprint {
     /// Returns true if `self` belongs to an earlier definition of the same table than `other`.
     pub fn precedes(self, other: SchemaFingerprint) -> bool {
         // Adding or dropping a column or index increases this count by one.
-        let changes = |shape: SchemaFingerprint| {
-            let [next_column, columns, next_index, indexes] = shape.0.map(i32::from);
+        let changes = |fingerprint: SchemaFingerprint| {
+            let [next_column, columns, next_index, indexes] = fingerprint.0.map(i32::from);
             2 * next_column - columns + 2 * next_index - indexes
         };
         changes(self) < changes(other)
@@ -77,11 +77,11 @@ pub enum TransferRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransferHeader {
     /// The sender's progress in the snapshot from which the whole transfer is read.
-    pub standing: ReplicaProgress,
+    pub progress: ReplicaProgress,
     /// The table definition with which the sender read the data.
-    pub shape: SchemaFingerprint,
+    pub fingerprint: SchemaFingerprint,
     /// True if the sender's log did not reach back far enough, so all rows are sent, without their origins.
-    pub is_whole: bool,
+    pub is_full: bool,
 }
 
 /// A batch of items in a transfer.

@@ -27,8 +27,8 @@ pub struct DiscardedWrite {
 impl DiscardedWrite {
     /// Merges in further discarded values of the same write.
     pub fn join(&mut self, other: DiscardedWrite) {
-        if let Some((lost, more)) = self.lost.as_mut().zip(other.lost) {
-            lost.extend(more);
+        if let Some((lost, other_values)) = self.lost.as_mut().zip(other.lost) {
+            lost.extend(other_values);
         }
     }
 
@@ -70,13 +70,13 @@ impl Version {
         if self.stays_deleted(rules) {
             return None;
         }
-        let (counted, taken) = (self.shares(|write| &write.counted), self.shares(|write| &write.taken));
-        for (at, column, treatment) in rules.columns() {
-            row[at] = match treatment {
+        let (added, removed) = (self.shares(|write| &write.added), self.shares(|write| &write.removed));
+        for (position, column, resolution) in rules.columns() {
+            row[position] = match resolution {
                 ColumnResolution::Key => continue,
-                ColumnResolution::Replaced => self.winning_write(rules, column)?.row.as_ref()?[at].clone(),
+                ColumnResolution::Replaced => self.winning_write(rules, column)?.row.as_ref()?[position].clone(),
                 ColumnResolution::Siblings => self.siblings(rules),
-                ColumnResolution::Merged(Merge::Counter) => saturated(counter_value(column, &counted, &taken)),
+                ColumnResolution::Merged(Merge::Counter) => saturated(counter_value(column, &added, &removed)),
                 ColumnResolution::Merged(Merge::Set) => {
                     let mut texts: Vec<&String> = self.elements(column).iter().map(|element| &element.text).collect();
                     texts.dedup();
@@ -89,11 +89,12 @@ impl Version {
 
     /// Returns the writes that contribute to the visible row. Empty if the row is deleted.
     pub(super) fn candidates(&self, rules: Rules<'_>) -> impl Iterator<Item = &Write> {
-        let living = || self.0.iter().filter(|write| write.row.is_some());
-        let (life, last) = (self.0.iter().map(|write| write.life).max(), living().next_back().map(|write| write.dot));
+        let live_writes = || self.0.iter().filter(|write| write.row.is_some());
+        let (insert_dot, last) =
+            (self.0.iter().map(|write| write.insert_dot).max(), live_writes().next_back().map(|write| write.dot));
         let conflict = rules.options.conflict;
-        living().filter(move |write| match conflict {
-            Conflict::Lww => Some(write.life) == life,
+        live_writes().filter(move |write| match conflict {
+            Conflict::Lww => Some(write.insert_dot) == insert_dot,
             Conflict::Vector => Some(write.dot) == last,
             Conflict::Crdt => true,
         })
@@ -105,10 +106,12 @@ impl Version {
     }
 
     /// Returns each site's latest share (its contribution) in each counter.
-    pub(super) fn shares(&self, of: impl Fn(&Write) -> &Vec<Share>) -> Vec<Share> {
-        let mut shares: Vec<Share> = self.0.iter().flat_map(of).copied().collect();
+    pub(super) fn shares(&self, select: impl Fn(&Write) -> &Vec<Share>) -> Vec<Share> {
+        let mut shares: Vec<Share> = self.0.iter().flat_map(select).copied().collect();
         // A site has one ordinary share per counter, but a separate record for each undo.
-        let id = |share: &Share| (share.column, share.began.site, share.is_record().then_some(share.began.stamp));
+        let id = |share: &Share| {
+            (share.column, share.first_write.site, share.is_record().then_some(share.first_write.stamp))
+        };
         shares.sort_by_key(|share| (id(share), std::cmp::Reverse(share.stamp)));
         shares.dedup_by_key(|share| id(share));
         shares
@@ -122,8 +125,10 @@ impl Version {
             all.retain(|element| !self.is_undone(element.dot));
         }
         all.sort_unstable();
-        let is_kept = |same: &&[&Element]| same.len() >= self.0.iter().filter(|write| write.saw(same[0].dot)).count();
-        all.chunk_by(|a, b| a == b).filter(is_kept).map(|same| same[0]).collect()
+        let is_kept = |duplicates: &&[&Element]| {
+            duplicates.len() >= self.0.iter().filter(|write| write.saw(duplicates[0].dot)).count()
+        };
+        all.chunk_by(|a, b| a == b).filter(is_kept).map(|duplicates| duplicates[0]).collect()
     }
 
     fn siblings(&self, rules: Rules<'_>) -> Value {
@@ -141,10 +146,10 @@ impl Version {
     /// Returns the writes that conflict resolution has discarded. A write that was overwritten by a causally later one
     /// does not count.
     pub fn losses(&self, rules: Rules<'_>) -> Vec<DiscardedWrite> {
-        let any = self.0.iter().find_map(|write| write.row.as_ref());
-        let Some(any) = any.filter(|_| self.has_conflict()) else { return vec![] };
+        let any_row = self.0.iter().find_map(|write| write.row.as_ref());
+        let Some(any_row) = any_row.filter(|_| self.has_conflict()) else { return vec![] };
         let visible = self.visible_row(rules);
-        let (key, kept) = (json::key(rules, any), visible.as_ref().map(|row| json::row(rules, row)));
+        let (key, kept) = (json::key(rules, any_row), visible.as_ref().map(|row| json::row(rules, row)));
         let loss = |dot, operation, lost| DiscardedWrite { dot, operation, key: key.clone(), lost, kept: kept.clone() };
         let mut losses = BTreeMap::new();
         for write in &self.0 {
@@ -161,7 +166,7 @@ impl Version {
                 continue;
             }
             for (dot, columns) in self.discarded_columns(rules, write, visible.as_ref()) {
-                let operation = if dot == write.life { Operation::Insert } else { Operation::Update };
+                let operation = if dot == write.insert_dot { Operation::Insert } else { Operation::Update };
                 losses.insert(dot, loss(dot, operation, Some(json::members(rules, row, columns))));
             }
         }
@@ -170,29 +175,29 @@ impl Version {
 
     /// Returns the positions of the discarded columns of `write`, grouped by the write that set them.
     fn discarded_columns(&self, rules: Rules<'_>, write: &Write, visible: Option<&Row>) -> BTreeMap<Dot, Vec<usize>> {
-        let mut hidden: BTreeMap<Dot, Vec<usize>> = BTreeMap::new();
+        let mut discarded: BTreeMap<Dot, Vec<usize>> = BTreeMap::new();
         let Some(row) = write.row.as_ref().filter(|_| rules.options.conflict != Conflict::Vector) else {
-            return hidden;
+            return discarded;
         };
-        let deletion = self.0.iter().max_by_key(|write| write.life).filter(|_| visible.is_none());
-        if deletion.is_some_and(|deletion| !deletion.saw(write.life)) {
-            hidden.insert(write.life, vec![]);
+        let deletion = self.0.iter().max_by_key(|write| write.insert_dot).filter(|_| visible.is_none());
+        if deletion.is_some_and(|deletion| !deletion.saw(write.insert_dot)) {
+            discarded.insert(write.insert_dot, vec![]);
         }
-        for (at, column) in rules.columns_with(ColumnResolution::Replaced) {
+        for (position, column) in rules.columns_with(ColumnResolution::Replaced) {
             let (cell, winner) = (write.cell(column), self.winning_write(rules, column).or(deletion));
             if winner.is_some_and(|winner| !winner.saw(cell))
-                && visible.is_none_or(|visible| !is_same(&visible[at], &row[at]))
+                && visible.is_none_or(|visible| !is_same(&visible[position], &row[position]))
             {
-                hidden.entry(cell).or_default().push(at);
+                discarded.entry(cell).or_default().push(position);
             }
         }
-        hidden
+        discarded
     }
 
     /// Reports the last write as lost, for use when the only replica that has it is abandoned. A deleted row is
     /// identified by `key`, its storage key, because none of its values remain.
     pub fn discard_last_write(&self, rules: Rules<'_>, key: &[u8]) -> Option<DiscardedWrite> {
-        let Write { dot, life, .. } = *self.0.last()?;
+        let Write { dot, insert_dot, .. } = *self.0.last()?;
         let Some(row) = self.visible_row(rules) else {
             return Some(DiscardedWrite {
                 dot,
@@ -202,7 +207,7 @@ impl Version {
                 kept: None,
             });
         };
-        let operation = if dot == life { Operation::Insert } else { Operation::Update };
+        let operation = if dot == insert_dot { Operation::Insert } else { Operation::Update };
         let lost = Some(json::members(rules, &row, 0..row.len()));
         Some(DiscardedWrite { dot, operation, key: json::key(rules, &row), lost, kept: None })
     }

@@ -26,7 +26,7 @@ fn record_site(site: SiteId) -> SiteId {
 impl Share {
     /// Returns true if this is an undo record rather than a counter share.
     pub(super) fn is_record(&self) -> bool {
-        self.began.site.0 & RECORD_BIT != 0
+        self.first_write.site.0 & RECORD_BIT != 0
     }
 
     /// Returns true if this records the undo of an increment that a concurrent DELETE has also removed, as part of
@@ -34,25 +34,26 @@ impl Share {
     pub(super) fn undoes_part_of(&self, deleted: &Share) -> bool {
         !deleted.is_record()
             && self.column == deleted.column
-            && self.began.site == record_site(deleted.began.site)
-            && (self.began.stamp..self.stamp).contains(&deleted.stamp)
+            && self.first_write.site == record_site(deleted.first_write.site)
+            && (self.first_write.stamp..self.stamp).contains(&deleted.stamp)
     }
 }
 
 impl Write {
     pub(super) fn is_undo(&self) -> bool {
         let site = record_site(self.dot.site);
-        self.taken.iter().any(|record| record.began.site == site && record.stamp == self.dot.stamp)
+        self.removed.iter().any(|record| record.first_write.site == site && record.stamp == self.dot.stamp)
     }
 }
 
 /// Drops old records, except those on which a counter's value depends.
-pub(super) fn prune_records(taken: &mut Vec<Share>, now: u64) {
-    let is_idle = |record: &&Share| record.is_record() && !taken.iter().any(|share| record.undoes_part_of(share));
-    let mut idle: Vec<Share> = taken.iter().filter(is_idle).copied().collect();
-    idle.sort_by_key(|record| std::cmp::Reverse(record.stamp));
-    let fresh = idle.iter().take(MAX_RECORDS).take_while(|record| record.stamp + RECORD_TTL >= now).count();
-    taken.retain(|share| !idle[fresh..].contains(share));
+pub(super) fn prune_records(removed: &mut Vec<Share>, now: u64) {
+    let is_unreferenced =
+        |record: &&Share| record.is_record() && !removed.iter().any(|share| record.undoes_part_of(share));
+    let mut unreferenced: Vec<Share> = removed.iter().filter(is_unreferenced).copied().collect();
+    unreferenced.sort_by_key(|record| std::cmp::Reverse(record.stamp));
+    let retained = unreferenced.iter().take(MAX_RECORDS).take_while(|record| record.stamp + RECORD_TTL >= now).count();
+    removed.retain(|share| !unreferenced[retained..].contains(share));
 }
 
 impl Version {
@@ -67,10 +68,10 @@ impl Version {
         let (deletions, replaced): (Vec<Write>, Vec<Write>) =
             self.0.iter().cloned().partition(|write| write.row.is_none() && write.dot.site != writer.site);
         let (dot, _) = self.write(rules, writer, Some(row))?;
-        let began = Dot { stamp: increment.stamp, site: record_site(writer.site) };
+        let first_write = Dot { stamp: increment.stamp, site: record_site(writer.site) };
         let undo = &mut self.0[0];
         undo.saw = seen_by(&replaced, writer.site);
-        undo.taken.push(Share { column: increment.column, began, stamp: dot.stamp, sum: increment.by });
+        undo.removed.push(Share { column: increment.column, first_write, stamp: dot.stamp, sum: increment.delta });
         self.0.extend(deletions);
         self.0.sort_by_key(|write| write.dot);
         Ok(true)
@@ -78,27 +79,27 @@ impl Version {
 
     /// Returns true if the write `dot` was a duplicate execution of a request and has been undone.
     pub(super) fn is_undone(&self, dot: Dot) -> bool {
-        let began = Dot { stamp: dot.stamp, site: record_site(dot.site) };
-        self.0.iter().flat_map(|write| &write.taken).any(|record| record.began == began)
+        let first_write = Dot { stamp: dot.stamp, site: record_site(dot.site) };
+        self.0.iter().flat_map(|write| &write.removed).any(|record| record.first_write == first_write)
     }
 
     /// Returns true if the row is deleted despite undos that are concurrent with its DELETEs. This is the case if the
     /// undos only carry values that a DELETE saw or that a duplicate wrote.
     pub(super) fn stays_deleted(&self, rules: Rules<'_>) -> bool {
         let deletions = || self.0.iter().filter(|write| write.row.is_none());
-        let is_gone = |dot: Dot| self.is_undone(dot) || deletions().any(|deletion| deletion.saw(dot));
+        let is_removed = |dot: Dot| self.is_undone(dot) || deletions().any(|deletion| deletion.saw(dot));
         let is_empty_undo = |write: &Write| {
             write.is_undo()
-                && is_gone(write.life)
-                && rules.columns_with(ColumnResolution::Replaced).all(|(_, column)| is_gone(write.cell(column)))
-                && write.elements.iter().all(|element| is_gone(element.dot))
+                && is_removed(write.insert_dot)
+                && rules.columns_with(ColumnResolution::Replaced).all(|(_, column)| is_removed(write.cell(column)))
+                && write.elements.iter().all(|element| is_removed(element.dot))
         };
         if deletions().next().is_none() || !self.0.iter().all(|write| write.row.is_none() || is_empty_undo(write)) {
             return false;
         }
-        let (counted, taken) = (self.shares(|write| &write.counted), self.shares(|write| &write.taken));
+        let (added, removed) = (self.shares(|write| &write.added), self.shares(|write| &write.removed));
         rules
             .columns_with(ColumnResolution::Merged(Merge::Counter))
-            .all(|(_, column)| counter_value(column, &counted, &taken) == 0)
+            .all(|(_, column)| counter_value(column, &added, &removed) == 0)
     }
 }

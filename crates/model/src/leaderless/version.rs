@@ -27,14 +27,14 @@ pub(super) struct Write<R = Row> {
     /// The entry for the site of [`Dot::ZERO`] holds [`Writer::purged_stamp`].
     pub(super) saw: Clock,
     /// The dot of the INSERT that created the row. For a DELETE, its own dot.
-    pub(super) life: Dot,
+    pub(super) insert_dot: Dot,
     /// The row, or `None` for a DELETE.
     pub(super) row: Option<R>,
     /// The write that last set each column, where that differs from `insert_dot`.
     cells: Vec<(ColumnId, Dot)>,
-    pub(super) counted: Vec<Share>,
+    pub(super) added: Vec<Share>,
     /// The counter shares that a DELETE removed, and the records of [undos](super::undo).
-    pub(super) taken: Vec<Share>,
+    pub(super) removed: Vec<Share>,
     pub(super) elements: Vec<Element>,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Write<R = Row> {
 pub(super) struct Share {
     pub(super) column: ColumnId,
     /// The site's first write to the counter. A new share starts after a tombstone is purged.
-    pub(super) began: Dot,
+    pub(super) first_write: Dot,
     pub(super) stamp: u64,
     pub(super) sum: i128,
 }
@@ -61,9 +61,9 @@ pub(super) struct Element {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Increment {
     pub(super) column: ColumnId,
-    began: Dot,
+    first_write: Dot,
     pub(super) stamp: u64,
-    pub(super) by: i128,
+    pub(super) delta: i128,
 }
 
 /// The replica that performs a write.
@@ -101,8 +101,8 @@ impl<'a> Rules<'a> {
 
     /// Converts a row to its stored form by sorting and deduplicating sets and clearing the siblings column.
     pub fn normalise(self, row: &mut Row) {
-        for (at, _, resolution) in self.columns() {
-            match (resolution, &mut row[at]) {
+        for (position, _, resolution) in self.columns() {
+            match (resolution, &mut row[position]) {
                 (ColumnResolution::Siblings, siblings) => *siblings = Value::Null,
                 (ColumnResolution::Merged(Merge::Set), Value::Array(items)) => {
                     items.sort_by(|a, b| text(a).cmp(&text(b)));
@@ -122,11 +122,11 @@ impl<'a> Rules<'a> {
             }
             None => ColumnResolution::Replaced,
         };
-        self.table.columns.iter().enumerate().map(move |(at, column)| (at, column.id, resolution(column)))
+        self.table.columns.iter().enumerate().map(move |(position, column)| (position, column.id, resolution(column)))
     }
 
-    pub(super) fn columns_with(self, wanted: ColumnResolution) -> impl Iterator<Item = (usize, ColumnId)> + 'a {
-        self.columns().filter(move |(.., resolution)| *resolution == wanted).map(|(at, id, _)| (at, id))
+    pub(super) fn columns_with(self, kind: ColumnResolution) -> impl Iterator<Item = (usize, ColumnId)> + 'a {
+        self.columns().filter(move |(.., resolution)| *resolution == kind).map(|(position, id, _)| (position, id))
     }
 }
 
@@ -142,7 +142,7 @@ impl<R> Write<R> {
 
     /// Returns the dot of the write that last set `column`.
     pub(super) fn cell(&self, column: ColumnId) -> Dot {
-        self.cells.iter().find(|(id, _)| *id == column).map_or(self.life, |(_, dot)| *dot)
+        self.cells.iter().find(|(id, _)| *id == column).map_or(self.insert_dot, |(_, dot)| *dot)
     }
 }
 
@@ -155,9 +155,18 @@ impl<R> Default for Version<R> {
 impl<R> Version<R> {
     /// Returns the version of an unversioned row, which all replicas have had from the start.
     pub fn initial(row: R) -> Self {
-        let (dot, life, saw) = (Dot::ZERO, Dot::ZERO, Clock::default());
-        let (cells, counted, taken, elements) = (vec![], vec![], vec![], vec![]);
-        Version(vec![Write { dot, saw, life, row: Some(row), cells, counted, taken, elements }])
+        let (dot, insert_dot, saw) = (Dot::ZERO, Dot::ZERO, Clock::default());
+        let (cells, added_shares, removed_shares, elements) = (vec![], vec![], vec![], vec![]);
+        Version(vec![Write {
+            dot,
+            saw,
+            insert_dot,
+            row: Some(row),
+            cells,
+            added: added_shares,
+            removed: removed_shares,
+            elements,
+        }])
     }
 
     /// Converts the row data of every write with `convert`.
@@ -169,11 +178,11 @@ impl<R> Version<R> {
             Ok(Write {
                 dot: write.dot,
                 saw: write.saw.clone(),
-                life: write.life,
+                insert_dot: write.insert_dot,
                 row: write.row.as_ref().map(&mut convert).transpose()?,
                 cells: write.cells.clone(),
-                counted: write.counted.clone(),
-                taken: write.taken.clone(),
+                added: write.added.clone(),
+                removed: write.removed.clone(),
                 elements: write.elements.clone(),
             })
         };
@@ -194,10 +203,10 @@ impl<R> Version<R> {
     pub fn join(&mut self, other: Version<R>) -> bool {
         let mut has_changed = false;
         for write in other.0 {
-            if self.0.iter().any(|known| known.saw(write.dot)) {
+            if self.0.iter().any(|existing| existing.saw(write.dot)) {
                 continue;
             }
-            self.0.retain(|known| !write.saw(known.dot));
+            self.0.retain(|existing| !write.saw(existing.dot));
             self.0.push(write);
             has_changed = true;
         }
@@ -212,16 +221,16 @@ impl Version {
     pub fn with_initial_crdt_state(mut self, rules: Rules<'_>) -> Version {
         for write in &mut self.0 {
             let Some(row) = &write.row else { continue };
-            for (at, column) in rules.columns_with(ColumnResolution::Merged(Merge::Counter)) {
-                let sum = i128::from(row[at].as_i64().unwrap_or(0));
-                if sum != 0 && !write.counted.iter().any(|share| share.column == column) {
-                    write.counted.push(Share { column, began: Dot::ZERO, stamp: 0, sum });
+            for (position, column) in rules.columns_with(ColumnResolution::Merged(Merge::Counter)) {
+                let sum = i128::from(row[position].as_i64().unwrap_or(0));
+                if sum != 0 && !write.added.iter().any(|share| share.column == column) {
+                    write.added.push(Share { column, first_write: Dot::ZERO, stamp: 0, sum });
                 }
             }
-            for (at, column) in rules.columns_with(ColumnResolution::Merged(Merge::Set)) {
+            for (position, column) in rules.columns_with(ColumnResolution::Merged(Merge::Set)) {
                 if !write.elements.iter().any(|element| element.column == column) {
                     let element = |text: &str| Element { column, text: text.to_owned(), dot: Dot::ZERO };
-                    write.elements.extend(texts(&row[at]).flatten().map(element));
+                    write.elements.extend(texts(&row[position]).flatten().map(element));
                 }
             }
         }
@@ -240,19 +249,29 @@ impl Version {
         let dot = Dot { stamp: now.max(self.stamp().max(purged_stamp) + 1), site };
         let mut saw = seen_by(&self.0, site);
         saw.raise(Dot::ZERO.site, purged_stamp);
-        let (counted, mut taken) = (self.shares(|write| &write.counted), self.shares(|write| &write.taken));
-        prune_records(&mut taken, dot.stamp);
-        let mut write = Write { dot, saw, life: dot, row: None, cells: vec![], counted, taken, elements: vec![] };
+        let (added_shares, mut removed_shares) =
+            (self.shares(|write| &write.added), self.shares(|write| &write.removed));
+        prune_records(&mut removed_shares, dot.stamp);
+        let mut write = Write {
+            dot,
+            saw,
+            insert_dot: dot,
+            row: None,
+            cells: vec![],
+            added: added_shares,
+            removed: removed_shares,
+            elements: vec![],
+        };
         let mut increments = vec![];
         match row {
-            None => write.taken.clone_from(&write.counted),
+            None => write.removed.clone_from(&write.added),
             Some(mut row) => {
                 rules.normalise(&mut row);
                 let before = self.visible_row(rules);
                 if let Some(before) = &before {
-                    write.life = self.candidates(rules).map(|write| write.life).max().unwrap_or(dot);
+                    write.insert_dot = self.candidates(rules).map(|write| write.insert_dot).max().unwrap_or(dot);
                     write.cells = self.cells_after(rules, dot, before, &row);
-                    write.cells.retain(|(_, cell)| *cell != write.life);
+                    write.cells.retain(|(_, cell)| *cell != write.insert_dot);
                 }
                 increments = update_counters(rules, &mut write, before.as_ref(), &row);
                 write.elements = self.elements_after(rules, dot, &row)?;
@@ -265,27 +284,30 @@ impl Version {
 
     /// Returns the visible row with `increment` subtracted, or `None` if the increment no longer contributes to it.
     pub(super) fn row_without(&self, rules: Rules<'_>, increment: &Increment) -> Option<Row> {
-        let is_same_share = |share: &&Share| share.column == increment.column && share.began == increment.began;
-        self.shares(|write| &write.counted).iter().find(is_same_share)?;
+        let is_same_share =
+            |share: &&Share| share.column == increment.column && share.first_write == increment.first_write;
+        self.shares(|write| &write.added).iter().find(is_same_share)?;
         if self
-            .shares(|write| &write.taken)
+            .shares(|write| &write.removed)
             .iter()
             .find(is_same_share)
             .is_some_and(|share| share.stamp >= increment.stamp)
         {
             return None;
         }
-        let (mut row, at) = (self.visible_row(rules)?, rules.table.position(increment.column)?);
-        row[at] = saturated(i128::from(row[at].as_i64()?) - increment.by);
+        let (mut row, position) = (self.visible_row(rules)?, rules.table.position(increment.column)?);
+        row[position] = saturated(i128::from(row[position].as_i64()?) - increment.delta);
         Some(row)
     }
 
     /// Returns the write that last set each column after a write of `row`. Unchanged columns keep their previous dot,
     /// except that an UPDATE which changes nothing counts as writing all columns.
     fn cells_after(&self, rules: Rules<'_>, dot: Dot, before: &Row, row: &Row) -> Vec<(ColumnId, Dot)> {
-        let restates = before.iter().zip(row).all(|(old, new)| is_same(old, new));
-        let cell = |(at, column): (usize, ColumnId)| match self.winning_write(rules, column) {
-            Some(source) if !restates && is_same(&before[at], &row[at]) => (column, source.cell(column)),
+        let is_unchanged = before.iter().zip(row).all(|(old, new)| is_same(old, new));
+        let cell = |(position, column): (usize, ColumnId)| match self.winning_write(rules, column) {
+            Some(source) if !is_unchanged && is_same(&before[position], &row[position]) => {
+                (column, source.cell(column))
+            }
             _ => (column, dot),
         };
         rules.columns_with(ColumnResolution::Replaced).map(cell).collect()
@@ -294,23 +316,24 @@ impl Version {
     /// Returns the elements of the sets in `row`, each tagged with the write that added it.
     fn elements_after(&self, rules: Rules<'_>, dot: Dot, row: &Row) -> Result<Vec<Element>> {
         let mut after = vec![];
-        for (at, column) in rules.columns_with(ColumnResolution::Merged(Merge::Set)) {
-            let name = &rules.table.columns[at].name;
+        for (position, column) in rules.columns_with(ColumnResolution::Merged(Merge::Set)) {
+            let name = &rules.table.columns[position].name;
             let null = || Error::new(ErrorKind::NotNullViolation, format!("set \"{name}\" cannot contain NULL"));
-            let wanted: Vec<&str> = texts(&row[at]).collect::<Option<_>>().ok_or_else(null)?;
+            let new_elements: Vec<&str> = texts(&row[position]).collect::<Option<_>>().ok_or_else(null)?;
             let before = self.elements(column);
-            let had = |text: &str| before.binary_search_by(|element| element.text.as_str().cmp(text)).ok();
+            let find_existing = |text: &str| before.binary_search_by(|element| element.text.as_str().cmp(text)).ok();
             // A merged set may exceed the limit, so removing elements is always allowed.
-            if wanted.iter().map(|text| text.len() + 1).sum::<usize>() > MAX_SET_BYTES
-                && wanted.iter().any(|text| had(text).is_none())
+            if new_elements.iter().map(|text| text.len() + 1).sum::<usize>() > MAX_SET_BYTES
+                && new_elements.iter().any(|text| find_existing(text).is_none())
             {
                 let message = format!("set \"{name}\" would exceed {MAX_SET_BYTES} bytes");
                 return Err(Error::new(ErrorKind::ProgramLimit, message).hint("Store each element in a separate row."));
             }
-            let added = wanted.iter().filter(|text| had(text).is_none());
+            let added = new_elements.iter().filter(|text| find_existing(text).is_none());
             after.extend(added.map(|text| Element { column, text: (*text).to_owned(), dot }));
-            after
-                .extend(before.iter().filter(|e| wanted.binary_search(&e.text.as_str()).is_ok()).map(|e| (*e).clone()));
+            after.extend(
+                before.iter().filter(|e| new_elements.binary_search(&e.text.as_str()).is_ok()).map(|e| (*e).clone()),
+            );
         }
         Ok(after)
     }
@@ -325,30 +348,36 @@ pub(super) fn seen_by(replaced: &[Write], site: SiteId) -> Clock {
 /// Adjusts the writing site's shares so that each counter has its value in `row`. Returns the increments.
 fn update_counters(rules: Rules<'_>, write: &mut Write, before: Option<&Row>, row: &Row) -> Vec<Increment> {
     let (dot, mut increments) = (write.dot, vec![]);
-    for (at, column) in rules.columns_with(ColumnResolution::Merged(Merge::Counter)) {
-        let by = i128::from(row[at].as_i64().unwrap_or(0)) - counter_value(column, &write.counted, &write.taken);
-        if by == 0 || before.is_some_and(|before| before[at] == row[at]) {
+    for (position, column) in rules.columns_with(ColumnResolution::Merged(Merge::Counter)) {
+        let delta =
+            i128::from(row[position].as_i64().unwrap_or(0)) - counter_value(column, &write.added, &write.removed);
+        if delta == 0 || before.is_some_and(|before| before[position] == row[position]) {
             continue;
         }
-        let own = write.counted.iter().position(|share| share.column == column && share.began.site == dot.site);
-        let own = own.unwrap_or_else(|| {
-            write.counted.push(Share { column, began: dot, stamp: 0, sum: 0 });
-            write.counted.len() - 1
+        let share_index =
+            write.added.iter().position(|share| share.column == column && share.first_write.site == dot.site);
+        let share_index = share_index.unwrap_or_else(|| {
+            write.added.push(Share { column, first_write: dot, stamp: 0, sum: 0 });
+            write.added.len() - 1
         });
-        let share = &mut write.counted[own];
-        (share.stamp, share.sum) = (dot.stamp, share.sum + by);
-        increments.push(Increment { column, began: share.began, stamp: dot.stamp, by });
+        let share = &mut write.added[share_index];
+        (share.stamp, share.sum) = (dot.stamp, share.sum + delta);
+        increments.push(Increment { column, first_write: share.first_write, stamp: dot.stamp, delta });
     }
     increments
 }
 
 /// Computes the value of a counter.
-pub(super) fn counter_value(column: ColumnId, counted: &[Share], taken: &[Share]) -> i128 {
-    let undone = |deleted: &Share| taken.iter().filter(|t| t.undoes_part_of(deleted)).map(|t| t.sum).sum::<i128>();
-    let gone = |share: &Share| {
-        taken.iter().find(|t| t.column == column && t.began == share.began).map_or(0, |t| t.sum - undone(t))
+pub(super) fn counter_value(column: ColumnId, added_shares: &[Share], removed_shares: &[Share]) -> i128 {
+    let undone =
+        |deleted: &Share| removed_shares.iter().filter(|t| t.undoes_part_of(deleted)).map(|t| t.sum).sum::<i128>();
+    let removed_amount = |share: &Share| {
+        removed_shares
+            .iter()
+            .find(|t| t.column == column && t.first_write == share.first_write)
+            .map_or(0, |t| t.sum - undone(t))
     };
-    counted.iter().filter(|share| share.column == column).map(|share| share.sum - gone(share)).sum()
+    added_shares.iter().filter(|share| share.column == column).map(|share| share.sum - removed_amount(share)).sum()
 }
 
 pub(super) fn saturated(sum: i128) -> Value {

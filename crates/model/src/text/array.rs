@@ -41,7 +41,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn bad(&self, detail: &str) -> Error {
+    fn syntax_error(&self, detail: &str) -> Error {
         malformed(self.text, detail)
     }
 
@@ -68,7 +68,7 @@ impl Reader<'_> {
             ));
         }
         if !self.eat('{') {
-            return Err(self.bad("Array value must start with \"{\" or dimension information."));
+            return Err(self.syntax_error("Array value must start with \"{\" or dimension information."));
         }
         let mut values = Vec::new();
         if self.eat('}') {
@@ -79,7 +79,7 @@ impl Reader<'_> {
             if self.rest.starts_with('{') {
                 let inner = match item {
                     SqlType::Array(inner) => inner,
-                    _ => return Err(self.bad("Unexpected \"{\" character.")),
+                    _ => return Err(self.syntax_error("Unexpected \"{\" character.")),
                 };
                 values.push(Value::Array(self.array(inner, depth + 1)?));
             } else {
@@ -90,7 +90,7 @@ impl Reader<'_> {
                 return Ok(values);
             }
             if !self.eat(',') {
-                return Err(self.bad("Unexpected end of input."));
+                return Err(self.syntax_error("Unexpected end of input."));
             }
         }
     }
@@ -103,18 +103,20 @@ impl Reader<'_> {
         let mut trimmed_len = 0;
         let mut chars = self.rest.char_indices();
         let end = loop {
-            let Some((at, c)) = chars.next() else { return Err(self.bad("Unexpected end of input.")) };
+            let Some((offset, c)) = chars.next() else { return Err(self.syntax_error("Unexpected end of input.")) };
             match c {
                 '\\' => {
-                    let Some((_, next)) = chars.next() else { return Err(self.bad("Unexpected end of input.")) };
+                    let Some((_, next)) = chars.next() else {
+                        return Err(self.syntax_error("Unexpected end of input."));
+                    };
                     raw.push(next);
                     trimmed_len = raw.len();
                     escaped = true;
                 }
-                '"' if quoted => break at + 1,
-                '"' => return Err(self.bad("Incorrectly quoted array element.")),
-                ',' | '}' if !quoted => break at,
-                '{' if !quoted => return Err(self.bad("Unexpected \"{\" character.")),
+                '"' if quoted => break offset + 1,
+                '"' => return Err(self.syntax_error("Incorrectly quoted array element.")),
+                ',' | '}' if !quoted => break offset,
+                '{' if !quoted => return Err(self.syntax_error("Unexpected \"{\" character.")),
                 c => {
                     raw.push(c);
                     if quoted || !c.is_ascii_whitespace() {
@@ -129,7 +131,7 @@ impl Reader<'_> {
             return parse_in(item, &raw, self.zone);
         }
         if raw.is_empty() {
-            return Err(self.bad("Unexpected \",\" or \"}\" character."));
+            return Err(self.syntax_error("Unexpected \",\" or \"}\" character."));
         }
         if !escaped && raw.eq_ignore_ascii_case("null") { Ok(Value::Null) } else { parse_in(item, &raw, self.zone) }
     }
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_and_writes() {
+    fn parses_and_formats_arrays() {
         let int = SqlType::Array(Box::new(SqlType::Int4));
         let text = SqlType::Array(Box::new(SqlType::Text));
         assert_eq!(
@@ -193,10 +195,10 @@ mod tests {
         );
         assert_eq!(parse(&int, "{}").ok(), Some(Value::Array(vec![])));
         assert_eq!(parse(&int, "[0:1]={7,8}").ok(), Some(Value::Array(vec![Value::Int4(7), Value::Int4(8)])));
-        let odd = texts(&["", "null", "a b", "q\"\\", "x,y", "plain"]);
-        let written = to_text(&text, &Value::Array(odd.clone()));
+        let special_elements = texts(&["", "null", "a b", "q\"\\", "x,y", "plain"]);
+        let written = to_text(&text, &Value::Array(special_elements.clone()));
         assert_eq!(written, "{\"\",\"null\",\"a b\",\"q\\\"\\\\\",\"x,y\",plain}");
-        assert_eq!(parse(&text, &written).ok(), Some(Value::Array(odd)));
+        assert_eq!(parse(&text, &written).ok(), Some(Value::Array(special_elements)));
         let nested = SqlType::Array(Box::new(int.clone()));
         assert_eq!(parse(&nested, "{{1,2},{3}}").map(|v| to_text(&nested, &v)).ok().as_deref(), Some("{{1,2},{3}}"));
         for bad in ["", "1,2", "{1", "{1,}", "{,1}", "{1}x", "{\"1}", "{{1}}", "{1 2}"] {
@@ -213,9 +215,9 @@ mod tests {
         }
 
         #[test]
-        fn parsing_never_panics(any in ".{0,40}", close in "[{},\"\\\\ 0-9nul\\[\\]=]{0,40}") {
+        fn parsing_never_panics(any in ".{0,40}", almost_valid in "[{},\"\\\\ 0-9nul\\[\\]=]{0,40}") {
             for item in [SqlType::Int4, SqlType::Text, SqlType::Array(Box::new(SqlType::Text))] {
-                let _ = (parse_array(&item, &any, &Zone::UTC), parse_array(&item, &close, &Zone::UTC));
+                let _ = (parse_array(&item, &any, &Zone::UTC), parse_array(&item, &almost_valid, &Zone::UTC));
             }
         }
     }

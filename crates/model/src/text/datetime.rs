@@ -96,7 +96,7 @@ struct DateTimeFields {
 /// A UTC offset, given as seconds east of UTC or as a named zone.
 enum Offset {
     Seconds(i64),
-    Of(Zone),
+    Named(Zone),
 }
 
 /// A cursor over date and time input.
@@ -115,15 +115,15 @@ impl<'a> Scanner<'a> {
         }
         parsed
     }
-    fn run(&mut self, of: impl Fn(u8) -> bool) -> &'a [u8] {
-        let len = self.rest.iter().position(|b| !of(*b)).unwrap_or(self.rest.len());
+    fn take_while(&mut self, predicate: impl Fn(u8) -> bool) -> &'a [u8] {
+        let len = self.rest.iter().position(|b| !predicate(*b)).unwrap_or(self.rest.len());
         let (run, rest) = self.rest.split_at(len);
         self.rest = rest;
         run
     }
     /// Reads a number of at most nine digits. Returns its value and digit count.
     fn number(&mut self) -> Result<(i64, usize), ParseFailure> {
-        let digits = self.run(|b| b.is_ascii_digit());
+        let digits = self.take_while(|b| b.is_ascii_digit());
         match digits.len() {
             0 => Err(ParseFailure::Syntax),
             1..=9 => Ok((digits.iter().fold(0, |n, d| n * 10 + i64::from(d - b'0')), digits.len())),
@@ -172,7 +172,7 @@ fn parse_fields(text: &str, order: DateOrder) -> Result<DateTimeFields, ParseFai
         };
         if body.len() > 10 {
             let mut scanner = Scanner { rest: &body[11..] };
-            scanner.run(|b| b == b' ');
+            scanner.take_while(|b| b == b' ');
             if scanner.peek().is_some() {
                 time_of_day(&mut scanner, &mut parsed)?;
                 parse_suffix(&mut scanner, &mut parsed)?;
@@ -203,13 +203,13 @@ fn parse_general(body: &[u8], order: DateOrder) -> Result<DateTimeFields, ParseF
     // The numeric fields with their digit counts, and the named month with its position among them.
     let mut fields: Vec<(i64, usize)> = Vec::new();
     let mut months: Option<(usize, i64)> = None;
-    let mut slashed = false;
+    let mut has_slash = false;
     loop {
-        scanner.run(|b| matches!(b, b' ' | b','));
+        scanner.take_while(|b| matches!(b, b' ' | b','));
         let Some(next) = scanner.peek() else { break };
         if next.is_ascii_digit() {
             let before = scanner.rest;
-            let run = scanner.run(|b| b.is_ascii_digit());
+            let run = scanner.take_while(|b| b.is_ascii_digit());
             if scanner.peek() == Some(b':') && parsed.micros.is_none() {
                 scanner.rest = before;
                 time_of_day(&mut scanner, &mut parsed)?;
@@ -225,13 +225,13 @@ fn parse_general(body: &[u8], order: DateOrder) -> Result<DateTimeFields, ParseF
             } else {
                 fields.push(scanner.number()?);
             }
-            slashed |= scanner.peek() == Some(b'/');
+            has_slash |= scanner.peek() == Some(b'/');
             let _ = scanner.eat(b'-') || scanner.eat(b'/') || scanner.eat(b'.');
             if scanner.peek().is_some_and(|b| b.eq_ignore_ascii_case(&b't')) && fields.len() == 3 {
                 scanner.rest = &scanner.rest[1..];
             }
         } else if next.is_ascii_alphabetic() {
-            let name = String::from_utf8_lossy(scanner.run(|b| b.is_ascii_alphabetic())).to_ascii_lowercase();
+            let name = String::from_utf8_lossy(scanner.take_while(|b| b.is_ascii_alphabetic())).to_ascii_lowercase();
             if let Some(month) = month_named(&name) {
                 if months.replace((fields.len(), month)).is_some() {
                     return Err(ParseFailure::Syntax);
@@ -256,12 +256,12 @@ fn parse_general(body: &[u8], order: DateOrder) -> Result<DateTimeFields, ParseF
     let (year, month, day) = match (fields.as_slice(), months) {
         ([], None) if parsed.micros.is_some() => return Ok(parsed),
         (&[a, b, c], None) if a.1 >= 3 => (a, b.0, c.0),
-        (&[a, b, c], None) if slashed || c.1 >= 2 => match order {
+        (&[a, b, c], None) if has_slash || c.1 >= 2 => match order {
             DateOrder::Mdy => (c, a.0, b.0),
             DateOrder::Dmy => (c, b.0, a.0),
             DateOrder::Ymd => (a, b.0, c.0),
         },
-        (&[a, b], Some((at, month))) if a.1 >= 3 && at > 0 => (a, month, b.0),
+        (&[a, b], Some((position, month))) if a.1 >= 3 && position > 0 => (a, month, b.0),
         (&[a, b], Some((_, month))) if order == DateOrder::Ymd && b.1 < 3 => (a, month, b.0),
         (&[a, b], Some((_, month))) => (b, month, a.0),
         _ => return Err(ParseFailure::Syntax),
@@ -295,10 +295,10 @@ fn month_named(name: &str) -> Option<i64> {
         "november",
         "december",
     ];
-    let at = MONTHS.iter().position(|m| {
+    let position = MONTHS.iter().position(|m| {
         *m == name || (name.len() == 3 && m.starts_with(name)) || (name == "sept" && *m == "september")
     })?;
-    Some(at as i64 + 1)
+    Some(position as i64 + 1)
 }
 
 /// Parses `HH:MM[:SS[.ffffff]]`.
@@ -317,7 +317,7 @@ fn time_of_day(scanner: &mut Scanner<'_>, parsed: &mut DateTimeFields) -> Result
         }
         micros = second * MICROS_PER_SECOND;
         if scanner.eat(b'.') {
-            micros += fraction(scanner.run(|b| b.is_ascii_digit()));
+            micros += fraction(scanner.take_while(|b| b.is_ascii_digit()));
         }
     }
     if hour > 24 || minute > 59 || (hour == 24 && (minute > 0 || micros > 0)) {
@@ -336,12 +336,13 @@ pub(super) fn fraction(digits: &[u8]) -> i64 {
 /// Parses the optional AM/PM marker and time zone after the time of an ISO timestamp.
 fn parse_suffix(scanner: &mut Scanner<'_>, parsed: &mut DateTimeFields) -> Result<(), ParseFailure> {
     loop {
-        scanner.run(|b| b == b' ');
+        scanner.take_while(|b| b == b' ');
         match scanner.peek() {
             None => return Ok(()),
             Some(b'+' | b'-') if parsed.offset.is_none() => zone(scanner, parsed)?,
             Some(b) if b.is_ascii_alphabetic() => {
-                let name = String::from_utf8_lossy(scanner.run(|b| b.is_ascii_alphabetic())).to_ascii_lowercase();
+                let name =
+                    String::from_utf8_lossy(scanner.take_while(|b| b.is_ascii_alphabetic())).to_ascii_lowercase();
                 named_zone(&name, scanner, parsed)?;
             }
             Some(_) => return Err(ParseFailure::Syntax),
@@ -351,7 +352,7 @@ fn parse_suffix(scanner: &mut Scanner<'_>, parsed: &mut DateTimeFields) -> Resul
 
 /// Parses AM, PM or a time zone name. `name` is the alphabetic prefix that has already been read.
 fn named_zone(name: &str, scanner: &mut Scanner<'_>, parsed: &mut DateTimeFields) -> Result<(), ParseFailure> {
-    let rest = String::from_utf8_lossy(scanner.run(|b| !matches!(b, b' ' | b','))).into_owned();
+    let rest = String::from_utf8_lossy(scanner.take_while(|b| !matches!(b, b' ' | b','))).into_owned();
     match name {
         "am" | "pm" if rest.is_empty() => {
             let micros = parsed.micros.ok_or(ParseFailure::Syntax)?;
@@ -365,7 +366,7 @@ fn named_zone(name: &str, scanner: &mut Scanner<'_>, parsed: &mut DateTimeFields
         "z" | "utc" if rest.is_empty() => parsed.offset = Some(Offset::Seconds(0)),
         _ => {
             let name = format!("{name}{rest}");
-            parsed.offset = Some(Offset::Of(Zone::named(&name).map_err(|_| ParseFailure::Zone(name))?));
+            parsed.offset = Some(Offset::Named(Zone::named(&name).map_err(|_| ParseFailure::Zone(name))?));
         }
     }
     Ok(())
@@ -444,12 +445,12 @@ pub fn parse_timestamp(text: &str, zone: &Zone) -> Result<i64> {
 pub fn parse_timestamptz(text: &str, zone: &Zone) -> Result<i64> {
     let read = |parsed: DateTimeFields| {
         let local = micros(&parsed).ok_or_else(|| timestamp_failure(&parsed))?;
-        let moment = match &parsed.offset {
-            Some(Offset::Seconds(ahead)) => local.checked_sub(ahead * MICROS_PER_SECOND),
-            Some(Offset::Of(zone)) => Some(zone.to_instant(local)),
+        let instant = match &parsed.offset {
+            Some(Offset::Seconds(offset_seconds)) => local.checked_sub(offset_seconds * MICROS_PER_SECOND),
+            Some(Offset::Named(zone)) => Some(zone.to_instant(local)),
             None => Some(zone.to_instant(local)),
         };
-        moment.filter(|m| TIMESTAMPS.contains(m)).ok_or(ParseFailure::Range)
+        instant.filter(|m| TIMESTAMPS.contains(m)).ok_or(ParseFailure::Range)
     };
     parse_fields(text, zone.dates().order).and_then(read).map_err(|f| f.error("timestamp with time zone", text))
 }
@@ -521,9 +522,9 @@ pub(super) fn write_fraction(micros: i64, out: &mut Vec<u8>) {
         *d = b'0' + (rest % 10) as u8;
         rest /= 10;
     }
-    let kept = digits.iter().rposition(|d| *d != b'0').map_or(0, |last| last + 1);
+    let significant_digits = digits.iter().rposition(|d| *d != b'0').map_or(0, |last| last + 1);
     out.push(b'.');
-    out.extend_from_slice(&digits[..kept]);
+    out.extend_from_slice(&digits[..significant_digits]);
 }
 
 /// Writes `HH:MM:SS[.ffffff]`.

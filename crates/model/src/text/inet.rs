@@ -52,9 +52,9 @@ impl Inet {
             }
             IpAddr::V4(Ipv4Addr::from(octets))
         };
-        let all = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits.unwrap_or(all);
-        (bits <= all).then_some(Inet { address, bits })
+        let address_bits = if address.is_ipv4() { 32 } else { 128 };
+        let bits = bits.unwrap_or(address_bits);
+        (bits <= address_bits).then_some(Inet { address, bits })
     }
 
     /// Returns true if the prefix covers the whole address.
@@ -79,7 +79,7 @@ impl Inet {
 
     /// Returns the network address, with the host bits cleared.
     pub fn network(self) -> Inet {
-        let mask = |all: u32, address: u128| match all - u32::from(self.bits) {
+        let mask = |address_bits: u32, address: u128| match address_bits - u32::from(self.bits) {
             host if host >= 128 => 0,
             host => address >> host << host,
         };
@@ -138,7 +138,7 @@ mod tests {
     /// The expected values come from PostgreSQL 15.
     #[test]
     fn formats_match_postgresql() -> Result<()> {
-        for (text, want) in [
+        for (text, expected) in [
             ("10.0.0.1/32", "10.0.0.1"),
             ("10.0.0.1/8", "10.0.0.1/8"),
             ("010.0.0.1", "10.0.0.1"),
@@ -150,7 +150,7 @@ mod tests {
             ("1:2:3:4:5:6:7::", "1:2:3:4:5:6:7:0"),
         ] {
             let read = Inet::parse(text)?;
-            assert_eq!(read.to_string(), want);
+            assert_eq!(read.to_string(), expected);
             assert_eq!(Inet::from_bytes(&read.to_bytes()), Some(read));
         }
         for text in

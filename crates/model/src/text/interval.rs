@@ -45,7 +45,7 @@ impl fmt::Display for Interval {
 /// Writes an interval as `1 year 2 mons 3 days 04:05:06.789`.
 pub fn write_interval(interval: Interval, out: &mut Vec<u8>) {
     let Interval { months, days, micros } = interval;
-    let (mut first, mut before) = (true, false);
+    let (mut first, mut follows_negative) = (true, false);
     for (n, unit) in [(months / 12, "year"), (months % 12, "mon"), (days, "day")] {
         if n == 0 {
             continue;
@@ -53,7 +53,7 @@ pub fn write_interval(interval: Interval, out: &mut Vec<u8>) {
         if !first {
             out.push(b' ');
         }
-        if before && n > 0 {
+        if follows_negative && n > 0 {
             out.push(b'+');
         }
         write_int(n, out);
@@ -62,7 +62,7 @@ pub fn write_interval(interval: Interval, out: &mut Vec<u8>) {
         if n != 1 {
             out.push(b's');
         }
-        (first, before) = (false, n < 0);
+        (first, follows_negative) = (false, n < 0);
     }
     if first || micros != 0 {
         if !first {
@@ -70,7 +70,7 @@ pub fn write_interval(interval: Interval, out: &mut Vec<u8>) {
         }
         if micros < 0 {
             out.push(b'-');
-        } else if before {
+        } else if follows_negative {
             out.push(b'+');
         }
         let magnitude = micros.unsigned_abs();
@@ -90,13 +90,13 @@ pub fn write_interval(interval: Interval, out: &mut Vec<u8>) {
 
 /// Accumulates the fields of an interval. Methods return `None` on overflow.
 #[derive(Default)]
-struct Sum {
+struct IntervalAccumulator {
     months: i64,
     days: i64,
     micros: i64,
 }
 
-impl Sum {
+impl IntervalAccumulator {
     /// Adds `whole + part` units, where `part` is a fraction of magnitude below 1.
     fn add(&mut self, whole: i64, part: f64, unit: Unit) -> Option<()> {
         match unit {
@@ -160,7 +160,7 @@ fn unit(name: &str) -> Option<Unit> {
 }
 
 /// Parses a signed decimal number into its integer part and its fraction, both with the number's sign.
-fn decimal(text: &str) -> Option<(i64, f64)> {
+fn parse_decimal(text: &str) -> Option<(i64, f64)> {
     let (negative, body) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
         b'+' => (false, &text[1..]),
@@ -176,7 +176,7 @@ fn decimal(text: &str) -> Option<(i64, f64)> {
 }
 
 /// Parses `[±]HH:MM[:SS[.ffffff]]` into microseconds.
-fn clock(text: &str) -> Option<i64> {
+fn parse_clock_time(text: &str) -> Option<i64> {
     let (negative, body) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
         b'+' => (false, &text[1..]),
@@ -205,8 +205,8 @@ fn clock(text: &str) -> Option<i64> {
 }
 
 /// Parses the ISO 8601 format `P1Y2M3DT4H5M6S`, after the leading `P`.
-fn iso(body: &str) -> Option<Sum> {
-    let mut sum = Sum::default();
+fn parse_iso_8601(body: &str) -> Option<IntervalAccumulator> {
+    let mut sum = IntervalAccumulator::default();
     let mut in_time = false;
     let mut rest = body;
     while let Some(next) = rest.chars().next() {
@@ -215,7 +215,7 @@ fn iso(body: &str) -> Option<Sum> {
             continue;
         }
         let end = rest.find(|c: char| c.is_ascii_alphabetic())?;
-        let (whole, part) = decimal(&rest[..end])?;
+        let (whole, part) = parse_decimal(&rest[..end])?;
         let unit = match (rest.as_bytes()[end], in_time) {
             (b'Y', false) => Unit::Months(12),
             (b'M', false) => Unit::Months(1),
@@ -232,32 +232,32 @@ fn iso(body: &str) -> Option<Sum> {
     Some(sum)
 }
 
-fn verbose(body: &str) -> Option<Interval> {
+fn parse_verbose(body: &str) -> Option<Interval> {
     let lower = body.to_ascii_lowercase();
     let mut words = lower.trim_start_matches('@').split_ascii_whitespace().peekable();
-    let mut sum = Sum::default();
-    let (mut any, mut ago) = (false, false);
+    let mut sum = IntervalAccumulator::default();
+    let (mut has_fields, mut ago) = (false, false);
     while let Some(word) = words.next() {
         if word == "ago" {
             ago = true;
             break;
         }
-        any = true;
+        has_fields = true;
         if word.contains(':') {
-            sum.micros = sum.micros.checked_add(clock(word)?)?;
+            sum.micros = sum.micros.checked_add(parse_clock_time(word)?)?;
             continue;
         }
         // The unit may follow its number without a space.
         let end = word.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(word.len());
         let (number, attached) = word.split_at(end);
-        let (whole, part) = decimal(number)?;
+        let (whole, part) = parse_decimal(number)?;
         let name = match attached {
             "" => words.next_if(|w| unit(w).is_some()).unwrap_or("second"),
             name => name,
         };
         sum.add(whole, part, unit(name)?)?;
     }
-    if !any || words.next().is_some() {
+    if !has_fields || words.next().is_some() {
         return None;
     }
     sum.finish(ago)
@@ -270,8 +270,8 @@ fn verbose(body: &str) -> Option<Interval> {
 pub fn parse_interval(text: &str) -> Result<Interval> {
     let body = text.trim_ascii();
     let parsed = match body.strip_prefix('P') {
-        Some(rest) if !rest.is_empty() => iso(rest).and_then(|s| s.finish(false)),
-        _ => verbose(body),
+        Some(rest) if !rest.is_empty() => parse_iso_8601(rest).and_then(|s| s.finish(false)),
+        _ => parse_verbose(body),
     };
     parsed.ok_or_else(|| {
         Error::new(ErrorKind::InvalidDatetime, format!("invalid input syntax for type interval: \"{}\"", excerpt(text)))
@@ -293,7 +293,7 @@ mod tests {
     /// The right-hand sides were printed by PostgreSQL 15.
     #[test]
     fn prints_as_postgres_does() {
-        for (input, want) in [
+        for (input, expected) in [
             ("1 year 2 mons 3 days 04:05:06.789", "1 year 2 mons 3 days 04:05:06.789"),
             ("-1 day", "-1 days"),
             ("-1 year +2 days", "-1 years +2 days"),
@@ -314,7 +314,7 @@ mod tests {
                 assert!(parse_interval(input).is_err());
                 continue;
             }
-            assert_eq!(parse_interval(input).map(text).ok().as_deref(), Some(want), "{input}");
+            assert_eq!(parse_interval(input).map(text).ok().as_deref(), Some(expected), "{input}");
         }
         for bad in ["", "P", "1 fortnight", "ago", "1:99", "one day"] {
             assert!(parse_interval(bad).is_err(), "{bad}");
@@ -329,8 +329,8 @@ mod tests {
         }
 
         #[test]
-        fn parsing_and_formatting_never_panic(any in ".{0,40}", close in "[-+P0-9.: TYMDHSadyshour@]{0,30}") {
-            let _ = (parse_interval(&any), parse_interval(&close));
+        fn parsing_and_formatting_never_panic(any in ".{0,40}", almost_valid in "[-+P0-9.: TYMDHSadyshour@]{0,30}") {
+            let _ = (parse_interval(&any), parse_interval(&almost_valid));
             let _ = text(Interval { months: i32::MIN, days: i32::MIN, micros: i64::MIN });
         }
     }

@@ -44,10 +44,10 @@ pub fn normalise_jsonb(text: &str) -> Result<String> {
 }
 
 pub(super) fn read(text: &str, strict: bool) -> Result<Node<'_>> {
-    let mut reader = Reader { text, at: 0, strict, added_digits: 0 };
+    let mut reader = Reader { text, offset: 0, strict, added_digits: 0 };
     let node = reader.value(0)?;
-    reader.space();
-    if reader.at < text.len() {
+    reader.skip_whitespace();
+    if reader.offset < text.len() {
         return Err(reader.syntax_error());
     }
     Ok(node)
@@ -69,12 +69,12 @@ pub enum JsonParts<'a> {
 /// # Errors
 /// 22P02.
 pub fn json_parts(text: &str) -> Result<JsonParts<'_>> {
-    let mut reader = Reader { text, at: 0, strict: false, added_digits: 0 };
+    let mut reader = Reader { text, offset: 0, strict: false, added_digits: 0 };
     let part = |reader: &mut Reader<'_>| {
-        reader.space();
-        let start = reader.at;
+        reader.skip_whitespace();
+        let start = reader.offset;
         reader.value(1)?;
-        Ok(&text[start..reader.at])
+        Ok(&text[start..reader.offset])
     };
     let parts = if reader.eat(b'[') {
         let mut items = vec![];
@@ -91,7 +91,7 @@ pub fn json_parts(text: &str) -> Result<JsonParts<'_>> {
             if !members.is_empty() {
                 reader.expect(b',')?;
             }
-            reader.space();
+            reader.skip_whitespace();
             let key = reader.string()?;
             reader.expect(b':')?;
             members.push((key, part(&mut reader)?));
@@ -101,13 +101,13 @@ pub fn json_parts(text: &str) -> Result<JsonParts<'_>> {
         reader.value(0)?;
         JsonParts::Scalar
     };
-    reader.space();
-    if reader.at < text.len() { Err(reader.syntax_error()) } else { Ok(parts) }
+    reader.skip_whitespace();
+    if reader.offset < text.len() { Err(reader.syntax_error()) } else { Ok(parts) }
 }
 
 struct Reader<'a> {
     text: &'a str,
-    at: usize,
+    offset: usize,
     /// True for `jsonb`, which rejects `\u0000` and unpaired surrogates.
     strict: bool,
     /// Sum of the magnitudes of the exponents read so far.
@@ -116,7 +116,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn syntax_error(&self) -> Error {
-        let rest = &self.text[self.at.min(self.text.len())..];
+        let rest = &self.text[self.offset.min(self.text.len())..];
         let detail = match rest.chars().next() {
             None => "The input string ended unexpectedly.".to_string(),
             Some(_) => format!("Unexpected input at \"{}\".", excerpt(rest)),
@@ -125,19 +125,19 @@ impl<'a> Reader<'a> {
     }
 
     fn peek(&self) -> Option<u8> {
-        self.text.as_bytes().get(self.at).copied()
+        self.text.as_bytes().get(self.offset).copied()
     }
 
-    fn space(&mut self) {
+    fn skip_whitespace(&mut self) {
         while matches!(self.peek(), Some(b' ' | b'\t' | b'\n' | b'\r')) {
-            self.at += 1;
+            self.offset += 1;
         }
     }
 
     fn eat(&mut self, b: u8) -> bool {
-        self.space();
+        self.skip_whitespace();
         let found = self.peek() == Some(b);
-        self.at += usize::from(found);
+        self.offset += usize::from(found);
         found
     }
 
@@ -149,16 +149,16 @@ impl<'a> Reader<'a> {
         if depth > MAX_DEPTH {
             return Err(Error::new(ErrorKind::ProgramLimit, format!("json nested deeper than {MAX_DEPTH} levels")));
         }
-        self.space();
+        self.skip_whitespace();
         match self.peek() {
             Some(b'{') => {
-                self.at += 1;
+                self.offset += 1;
                 let mut members = Vec::new();
                 if self.eat(b'}') {
                     return Ok(Node::Object(members));
                 }
                 loop {
-                    self.space();
+                    self.skip_whitespace();
                     let key = self.string()?;
                     self.expect(b':')?;
                     members.push((key, self.value(depth + 1)?));
@@ -169,7 +169,7 @@ impl<'a> Reader<'a> {
                 }
             }
             Some(b'[') => {
-                self.at += 1;
+                self.offset += 1;
                 let mut items = Vec::new();
                 if self.eat(b']') {
                     return Ok(Node::Array(items));
@@ -186,8 +186,8 @@ impl<'a> Reader<'a> {
             Some(b'-' | b'0'..=b'9') => self.number(),
             _ => {
                 for word in ["true", "false", "null"] {
-                    if self.text[self.at..].starts_with(word) {
-                        self.at += word.len();
+                    if self.text[self.offset..].starts_with(word) {
+                        self.offset += word.len();
                         return Ok(Node::Word(word));
                     }
                 }
@@ -197,32 +197,32 @@ impl<'a> Reader<'a> {
     }
 
     fn digits(&mut self) -> Result<()> {
-        let start = self.at;
+        let start = self.offset;
         while matches!(self.peek(), Some(b'0'..=b'9')) {
-            self.at += 1;
+            self.offset += 1;
         }
-        if self.at == start { Err(self.syntax_error()) } else { Ok(()) }
+        if self.offset == start { Err(self.syntax_error()) } else { Ok(()) }
     }
 
     fn number(&mut self) -> Result<Node<'a>> {
-        let start = self.at;
-        self.at += usize::from(self.peek() == Some(b'-'));
+        let start = self.offset;
+        self.offset += usize::from(self.peek() == Some(b'-'));
         if self.peek() == Some(b'0') {
-            self.at += 1;
+            self.offset += 1;
         } else {
             self.digits()?;
         }
         if self.peek() == Some(b'.') {
-            self.at += 1;
+            self.offset += 1;
             self.digits()?;
         }
         if matches!(self.peek(), Some(b'e' | b'E')) {
-            self.at += 1;
-            self.at += usize::from(matches!(self.peek(), Some(b'+' | b'-')));
-            let exponent = self.at;
+            self.offset += 1;
+            self.offset += usize::from(matches!(self.peek(), Some(b'+' | b'-')));
+            let exponent = self.offset;
             self.digits()?;
             // Larger exponents are rejected when the number is printed.
-            self.added_digits += self.text[exponent..self.at].parse::<i64>().unwrap_or(0).min(MAX_EXPONENT);
+            self.added_digits += self.text[exponent..self.offset].parse::<i64>().unwrap_or(0).min(MAX_EXPONENT);
             if self.strict && self.added_digits > MAX_ADDED_DIGITS {
                 return Err(Error::new(ErrorKind::ProgramLimit, "jsonb value is too large")
                     .detail(format!("Its exponents expand to more than {MAX_ADDED_DIGITS} digits."))
@@ -232,25 +232,25 @@ impl<'a> Reader<'a> {
         if self.peek().is_some_and(|b| b.is_ascii_alphanumeric()) {
             return Err(self.syntax_error());
         }
-        Ok(Node::Number(&self.text[start..self.at]))
+        Ok(Node::Number(&self.text[start..self.offset]))
     }
 
     fn string(&mut self) -> Result<String> {
         if self.peek() != Some(b'"') {
             return Err(self.syntax_error());
         }
-        self.at += 1;
+        self.offset += 1;
         let mut out = String::new();
         loop {
-            let start = self.at;
+            let start = self.offset;
             while self.peek().is_some_and(|b| b != b'"' && b != b'\\' && b >= 0x20) {
-                self.at += 1;
+                self.offset += 1;
             }
             // Both ends are at ASCII bytes or the end of the text, so they are character boundaries.
-            out.push_str(&self.text[start..self.at]);
+            out.push_str(&self.text[start..self.offset]);
             match self.peek() {
                 Some(b'"') => {
-                    self.at += 1;
+                    self.offset += 1;
                     return Ok(out);
                 }
                 Some(b'\\') => self.escape(&mut out)?,
@@ -260,7 +260,7 @@ impl<'a> Reader<'a> {
     }
 
     fn escape(&mut self, out: &mut String) -> Result<()> {
-        self.at += 1;
+        self.offset += 1;
         let c = self.peek().ok_or_else(|| self.syntax_error())?;
         out.push(match c {
             b'"' | b'\\' | b'/' => c as char,
@@ -270,24 +270,24 @@ impl<'a> Reader<'a> {
             b'r' => '\r',
             b't' => '\t',
             b'u' => {
-                self.at += 1;
+                self.offset += 1;
                 let unit = self.hex()?;
                 out.push(self.unicode(unit)?);
                 return Ok(());
             }
             _ => return Err(self.syntax_error()),
         });
-        self.at += 1;
+        self.offset += 1;
         Ok(())
     }
 
     fn hex(&mut self) -> Result<u32> {
-        let digits = self.text.as_bytes().get(self.at..self.at + 4).ok_or_else(|| self.syntax_error())?;
+        let digits = self.text.as_bytes().get(self.offset..self.offset + 4).ok_or_else(|| self.syntax_error())?;
         let mut unit = 0;
         for d in digits {
             unit = unit * 16 + (*d as char).to_digit(16).ok_or_else(|| self.syntax_error())?;
         }
-        self.at += 4;
+        self.offset += 4;
         Ok(unit)
     }
 
@@ -295,13 +295,13 @@ impl<'a> Reader<'a> {
     /// escape.
     fn unicode(&mut self, unit: u32) -> Result<char> {
         let code = match unit {
-            0xd800..=0xdbff if self.text[self.at..].starts_with("\\u") => {
-                let before = self.at;
-                self.at += 2;
+            0xd800..=0xdbff if self.text[self.offset..].starts_with("\\u") => {
+                let before = self.offset;
+                self.offset += 2;
                 match self.hex()? {
                     low @ 0xdc00..=0xdfff => 0x10000 + ((unit - 0xd800) << 10) + (low - 0xdc00),
                     _ => {
-                        self.at = before;
+                        self.offset = before;
                         unit
                     }
                 }
@@ -401,7 +401,8 @@ pub(super) fn print_number(text: &str, out: &mut String) -> Result<()> {
     if negative && !zero {
         out.push('-');
     }
-    let digit = |at: i64| usize::try_from(at).ok().and_then(|i| digits.as_bytes().get(i)).map_or('0', |b| *b as char);
+    let digit =
+        |index: i64| usize::try_from(index).ok().and_then(|i| digits.as_bytes().get(i)).map_or('0', |b| *b as char);
     let whole: String = (0..point).map(digit).collect();
     let whole = whole.trim_start_matches('0');
     out.push_str(if whole.is_empty() { "0" } else { whole });
@@ -420,7 +421,7 @@ mod tests {
     /// The right-hand sides were printed by PostgreSQL 15.
     #[test]
     fn normalises_as_postgres_does() {
-        for (text, want) in [
+        for (text, expected) in [
             ("{}", "{}"),
             (" [ ] ", "[]"),
             ("{\"bb\":1,\"a\":[1,2, null],\"bb\":{\"x\":true}}", "{\"a\": [1, 2, null], \"bb\": {\"x\": true}}"),
@@ -432,7 +433,7 @@ mod tests {
             ("12345678901234567890.5", "12345678901234567890.5"),
             ("\"a\\u0041\\n\\/\\ud83d\\ude00\"", "\"aA\\n/😀\""),
         ] {
-            assert_eq!(normalise_jsonb(text).ok().as_deref(), Some(want), "{text}");
+            assert_eq!(normalise_jsonb(text).ok().as_deref(), Some(expected), "{text}");
         }
     }
 

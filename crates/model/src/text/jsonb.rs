@@ -59,10 +59,10 @@ impl Json {
     /// # Errors
     /// 22P02 for invalid JSON, and 22003 for an exponent that is out of range.
     pub fn parse(text: &str) -> Result<Json> {
-        Self::of(json::read(text, true)?)
+        Self::from_node(json::read(text, true)?)
     }
 
-    fn of(node: Node<'_>) -> Result<Json> {
+    fn from_node(node: Node<'_>) -> Result<Json> {
         Ok(match node {
             Node::Word("true") => Json::Bool(true),
             Node::Word("false") => Json::Bool(false),
@@ -73,9 +73,12 @@ impl Json {
                 Json::Number(digits)
             }
             Node::Text(text) => Json::Text(text),
-            Node::Array(items) => Json::Array(items.into_iter().map(Self::of).collect::<Result<_>>()?),
+            Node::Array(items) => Json::Array(items.into_iter().map(Self::from_node).collect::<Result<_>>()?),
             Node::Object(members) => Json::Object(
-                members.into_iter().map(|(key, value)| Ok((Key(key), Self::of(value)?))).collect::<Result<_>>()?,
+                members
+                    .into_iter()
+                    .map(|(key, value)| Ok((Key(key), Self::from_node(value)?)))
+                    .collect::<Result<_>>()?,
             ),
         })
     }
@@ -114,7 +117,7 @@ impl Json {
                 out.push(NUMBER);
                 write_number(digits, out);
             }
-            Json::Bool(truth) => out.extend([BOOL, u8::from(*truth)]),
+            Json::Bool(flag) => out.extend([BOOL, u8::from(*flag)]),
             Json::Array(items) => {
                 out.push(ARRAY);
                 write_length(items.len(), out);
@@ -159,8 +162,8 @@ fn write_number(digits: &str, out: &mut Vec<u8>) {
     let last = all.iter().rposition(|digit| *digit != 0).unwrap_or(first);
     out.push(if negative { 0 } else { 2 });
     let start = out.len();
-    let place = whole.len() as i64 - first as i64;
-    out.extend((place as u64 ^ 1 << 63).to_be_bytes());
+    let exponent = whole.len() as i64 - first as i64;
+    out.extend((exponent as u64 ^ 1 << 63).to_be_bytes());
     out.extend(all[first..=last].iter().map(|digit| digit + 1));
     out.push(0);
     if negative {
@@ -173,20 +176,20 @@ impl fmt::Display for Json {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Json::Null => f.write_str("null"),
-            Json::Bool(truth) => write!(f, "{truth}"),
+            Json::Bool(flag) => write!(f, "{flag}"),
             Json::Number(digits) => f.write_str(digits),
             Json::Text(text) => write_quoted(text, f),
             Json::Array(items) => {
                 f.write_str("[")?;
-                for (at, item) in items.iter().enumerate() {
-                    write!(f, "{}{item}", if at > 0 { ", " } else { "" })?;
+                for (index, item) in items.iter().enumerate() {
+                    write!(f, "{}{item}", if index > 0 { ", " } else { "" })?;
                 }
                 f.write_str("]")
             }
             Json::Object(members) => {
                 f.write_str("{")?;
-                for (at, (key, value)) in members.iter().enumerate() {
-                    f.write_str(if at > 0 { ", " } else { "" })?;
+                for (index, (key, value)) in members.iter().enumerate() {
+                    f.write_str(if index > 0 { ", " } else { "" })?;
                     write_quoted(&key.0, f)?;
                     write!(f, ": {value}")?;
                 }

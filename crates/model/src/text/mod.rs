@@ -188,10 +188,10 @@ pub fn pad(text: &str, n: u32, out: &mut Vec<u8>) {
 /// 22P02.
 pub fn parse_bool(text: &str) -> Result<bool> {
     let word = text.trim_ascii();
-    let is_prefix = |of: &str, min_len: usize| {
+    let is_prefix = |keyword: &str, min_len: usize| {
         word.len() >= min_len
-            && word.len() <= of.len()
-            && word.as_bytes().eq_ignore_ascii_case(&of.as_bytes()[..word.len()])
+            && word.len() <= keyword.len()
+            && word.as_bytes().eq_ignore_ascii_case(&keyword.as_bytes()[..word.len()])
     };
     if is_prefix("true", 1) || is_prefix("yes", 1) || is_prefix("on", 2) || word == "1" {
         Ok(true)
@@ -352,10 +352,10 @@ mod tests {
 
     #[test]
     fn booleans() {
-        for (text, want) in
+        for (text, expected) in
             [("t", true), (" TRUE ", true), ("yes", true), ("on", true), ("1", true), ("of", false), ("n", false)]
         {
-            assert_eq!(parse_bool(text).ok(), Some(want), "{text}");
+            assert_eq!(parse_bool(text).ok(), Some(expected), "{text}");
         }
         for text in ["", "o", "truee", "2", "tr ue"] {
             assert_eq!(parse_bool(text).map_err(|e| e.kind()), Err(ErrorKind::InvalidText), "{text}");

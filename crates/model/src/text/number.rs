@@ -187,7 +187,7 @@ impl std::fmt::Write for FloatBuffer {
 /// least two digits.
 fn write_g_format(scientific: &[u8], limit: i32, out: &mut Vec<u8>) {
     let (mantissa, exponent) = match scientific.iter().position(|&b| b == b'e') {
-        Some(at) => (&scientific[..at], &scientific[at + 1..]),
+        Some(offset) => (&scientific[..offset], &scientific[offset + 1..]),
         None => (scientific, &b"0"[..]),
     };
     let (negative_exponent, magnitude) = match exponent {
@@ -263,7 +263,7 @@ mod tests {
     /// The right-hand sides were printed by PostgreSQL 15.
     #[test]
     fn floats_print_as_postgres_does() {
-        for (v, want) in [
+        for (v, expected) in [
             (0.0, "0"),
             (-0.0, "-0"),
             (1.0, "1"),
@@ -282,9 +282,9 @@ mod tests {
             (f64::INFINITY, "Infinity"),
             (f64::NEG_INFINITY, "-Infinity"),
         ] {
-            assert_eq!(f64_text(v), want);
+            assert_eq!(f64_text(v), expected);
         }
-        for (v, want) in [
+        for (v, expected) in [
             (1e5f32, "100000"),
             (1e6, "1e+06"),
             (3.4028235e38, "3.4028235e+38"),
@@ -295,7 +295,7 @@ mod tests {
             (f32::from_bits(0x482c_4228), "176392.62"),
             (102_056_384.0, "1.02056384e+08"),
         ] {
-            assert_eq!(f32_text(v), want);
+            assert_eq!(f32_text(v), expected);
         }
     }
 

@@ -23,7 +23,7 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
         [b'+', rest @ ..] => (false, rest),
         all => (false, all),
     };
-    let bad = || match text.trim_ascii().trim_start_matches(['+', '-']).to_ascii_lowercase().as_str() {
+    let syntax_error = || match text.trim_ascii().trim_start_matches(['+', '-']).to_ascii_lowercase().as_str() {
         "nan" | "inf" | "infinity" => {
             Error::unsupported(format!("numeric cannot hold {}", text.trim_ascii())).hint("Use double precision.")
         }
@@ -32,13 +32,13 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
     let mut mantissa: u128 = 0;
     // The number of significant digits accumulated, of fractional digits accumulated, and of integer digits dropped.
     let (mut significant, mut fraction, mut dropped) = (0u32, 0i64, 0i64);
-    let (mut any, mut point) = (false, false);
+    let (mut has_digits, mut point) = (false, false);
     // The first digit that did not fit, used for rounding if no other digits are dropped.
     let mut next = None;
     while let Some((&b, tail)) = rest.split_first() {
         match b {
             b'0'..=b'9' => {
-                any = true;
+                has_digits = true;
                 if significant < MAX_DIGITS {
                     mantissa = mantissa * 10 + u128::from(b - b'0');
                     significant += u32::from(mantissa != 0);
@@ -53,8 +53,8 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
         }
         rest = tail;
     }
-    if !any {
-        return Err(bad());
+    if !has_digits {
+        return Err(syntax_error());
     }
     let mut exponent: i64 = 0;
     if let [b'e' | b'E', tail @ ..] = rest {
@@ -64,7 +64,7 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
             d => (false, d),
         };
         if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-            return Err(bad());
+            return Err(syntax_error());
         }
         // Any exponent above a million overflows or rounds to zero, so saturate it to keep the arithmetic in range.
         exponent = digits.iter().fold(0i64, |n, d| (n * 10 + i64::from(d - b'0')).min(1_000_000));
@@ -74,7 +74,7 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
         rest = &[];
     }
     if !rest.is_empty() {
-        return Err(bad());
+        return Err(syntax_error());
     }
     let overflow = || overflow(limits);
     let shift = i64::from(scale) - (fraction - exponent - dropped);
@@ -107,8 +107,8 @@ pub fn parse_numeric_exact(text: &str) -> Result<(i128, i8)> {
     let at_scale = |scale: i8| parse_numeric(text, Some((MAX_DIGITS as u8, scale)));
     // The integer part may have been rounded up to a power of ten, so try one digit fewer first.
     let whole = at_scale(0)?.0.unsigned_abs().saturating_sub(1);
-    let finest = (MAX_DIGITS - whole.checked_ilog10().map_or(0, |log| log + 1)) as i8;
-    let (mut unscaled, mut scale) = at_scale(finest).or_else(|_| at_scale(finest - 1))?;
+    let max_scale = (MAX_DIGITS - whole.checked_ilog10().map_or(0, |log| log + 1)) as i8;
+    let (mut unscaled, mut scale) = at_scale(max_scale).or_else(|_| at_scale(max_scale - 1))?;
     while scale > UNCONSTRAINED_SCALE && unscaled % 10 == 0 {
         (unscaled, scale) = (unscaled / 10, scale - 1);
     }
@@ -120,9 +120,9 @@ fn overflow(limits: Option<(u8, i8)>) -> Error {
     match limits {
         Some((p, s)) => {
             let whole = i32::from(p) - i32::from(s);
-            let least = if whole == 0 { "1".to_string() } else { format!("10^{whole}") };
+            let limit = if whole == 0 { "1".to_string() } else { format!("10^{whole}") };
             error.detail(format!(
-                "A field with precision {p}, scale {s} must round to an absolute value less than {least}."
+                "A field with precision {p}, scale {s} must round to an absolute value less than {limit}."
             ))
         }
         None => error.detail(format!(
@@ -180,7 +180,7 @@ pub fn write_numeric(unscaled: i128, scale: i8, digits: Option<i8>, out: &mut Ve
     }
     let scale = usize::from(scale.unsigned_abs());
     let (whole, zeros, fraction) = match text.len().checked_sub(scale) {
-        Some(at) if at > 0 => (&text[..at], 0, &text[at..]),
+        Some(split) if split > 0 => (&text[..split], 0, &text[split..]),
         _ => (&b"0"[..], scale - text.len(), text),
     };
     out.extend_from_slice(whole);
@@ -193,11 +193,11 @@ pub fn write_numeric(unscaled: i128, scale: i8, digits: Option<i8>, out: &mut Ve
             out.resize(out.len() + digits.saturating_sub(scale), b'0');
         }
         None => {
-            let kept = fraction.iter().rposition(|b| *b != b'0').map_or(0, |last| last + 1);
-            if kept > 0 {
+            let significant_digits = fraction.iter().rposition(|b| *b != b'0').map_or(0, |last| last + 1);
+            if significant_digits > 0 {
                 out.push(b'.');
                 out.resize(out.len() + zeros, b'0');
-                out.extend_from_slice(&fraction[..kept]);
+                out.extend_from_slice(&fraction[..significant_digits]);
             }
         }
     }
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn numerics() {
-        for (text, limits, want) in [
+        for (text, limits, expected) in [
             ("12.50", None, "12.5"),
             ("12.50", Some((10, 2)), "12.50"),
             ("-0.005", Some((10, 2)), "-0.01"),
@@ -236,9 +236,9 @@ mod tests {
             ("1e-999999999999", None, "0"),
             ("0.000000000000000000000000000000000000000000000000001", Some((38, 2)), "0.00"),
         ] {
-            assert_eq!(numeric(text, limits).as_deref(), Ok(want), "{text}");
+            assert_eq!(numeric(text, limits).as_deref(), Ok(expected), "{text}");
         }
-        for (text, limits, want) in [
+        for (text, limits, expected) in [
             ("1000", Some((3, 0)), ErrorKind::NumericOutOfRange),
             ("999.995", Some((5, 2)), ErrorKind::NumericOutOfRange),
             ("100000000000000000000000000000000000000", Some((38, 0)), ErrorKind::NumericOutOfRange),
@@ -249,14 +249,14 @@ mod tests {
             ("1.2.3", None, ErrorKind::InvalidText),
             ("NaN", None, ErrorKind::NotSupported),
         ] {
-            assert_eq!(numeric(text, limits), Err(want), "{text}");
+            assert_eq!(numeric(text, limits), Err(expected), "{text}");
         }
     }
 
     #[test]
     fn exact_numerics_keep_their_digits() {
         let nines = "9".repeat(38);
-        for (text, want) in [
+        for (text, expected) in [
             ("0", (0, 10)),
             ("1", (10i128.pow(10), 10)),
             ("-12.5", (-125 * 10i128.pow(9), 10)),
@@ -266,7 +266,7 @@ mod tests {
             (format!("0.{nines}").as_str(), (10i128.pow(38) - 1, 38)),
             (format!("0.{nines}9").as_str(), (10i128.pow(10), 10)),
         ] {
-            assert_eq!(parse_numeric_exact(text).ok(), Some(want), "{text}");
+            assert_eq!(parse_numeric_exact(text).ok(), Some(expected), "{text}");
         }
         assert_eq!(parse_numeric_exact("1e38").map_err(|e| e.kind()), Err(ErrorKind::NumericOutOfRange));
     }

@@ -29,7 +29,7 @@ use tokio::sync::oneshot;
 pub(crate) struct CommitBranch {
     pub(crate) site: Arc<dyn Site>,
     pub(crate) branch: Arc<dyn Branch>,
-    pub(crate) work: BranchAccess,
+    pub(crate) access: BranchAccess,
 }
 
 /// Node-local work that depends on the outcome. Called once, after the outcome is known and before the client is
@@ -52,26 +52,26 @@ pub(crate) async fn commit(
 ) -> Result<Timestamp> {
     let participants: Vec<Participant> = branches
         .iter()
-        .map(|(id, part)| {
+        .map(|(id, commit_branch)| {
             let home = coordinator.is_home(*id);
             let decision_storage = if home { DecisionStorage::Log } else { DecisionStorage::Unsupported };
-            Participant { id: *id, access: part.work, can_prepare: !home, decision_storage }
+            Participant { id: *id, access: commit_branch.access, can_prepare: !home, decision_storage }
         })
         .collect();
-    let id = coordinator.activate(number, branches.keys().copied().collect());
+    let id = coordinator.register_commit(number, branches.keys().copied().collect());
     let TransactionOptions { timeout, retry, .. } = coordinator.options;
-    let options = Options { timeout, retry, names: coordinator.names.clone() };
+    let options = Options { timeout, retry, names: coordinator.participant_names.clone() };
     let (machine, effects) = match Commit::begin(coordinator.now(), id, &participants, options) {
-        Ok(begun) => begun,
+        Ok(started) => started,
         Err(rejection) => {
             coordinator.active.lock().remove(&id);
-            branches.values().for_each(|part| part.branch.rollback());
+            branches.values().for_each(|commit_branch| commit_branch.branch.rollback());
             outcome_hook.on_outcome(false).await;
             return Err(Error::unsupported(rejection.to_string()));
         }
     };
     let (client, result) = oneshot::channel();
-    let (admit, admitted) = mpsc::unbounded_channel();
+    let (admission_sender, admission_receiver) = mpsc::unbounded_channel();
     let driver = CommitDriver {
         coordinator: coordinator.clone(),
         id,
@@ -79,13 +79,13 @@ pub(crate) async fn commit(
         branches,
         votes: BTreeMap::new(),
         timestamp: None,
-        decided: None,
+        decision_write: None,
         in_flight: FuturesUnordered::new(),
-        admit,
-        admitted,
+        admission_sender,
+        admission_receiver,
         client: Some(client),
         outcome_hook: Some(outcome_hook),
-        failure: None,
+        rollback_reason: None,
         in_history: false,
         finished: false,
     };
@@ -127,14 +127,14 @@ struct CommitDriver {
     /// and the request adds no latency.
     timestamp: Option<Shared<BoxFuture<'static, Option<Timestamp>>>>,
     /// The write that records the commit decision. Resolves to the timestamp of that write.
-    decided: Option<Shared<BoxFuture<'static, Result<Timestamp>>>>,
+    decision_write: Option<Shared<BoxFuture<'static, Result<Timestamp>>>>,
     in_flight: FuturesUnordered<BoxFuture<'static, Input>>,
-    admit: UnboundedSender<()>,
-    admitted: UnboundedReceiver<()>,
+    admission_sender: UnboundedSender<()>,
+    admission_receiver: UnboundedReceiver<()>,
     client: Option<oneshot::Sender<Result<Timestamp>>>,
     outcome_hook: Option<Box<dyn OutcomeHook>>,
     /// The reason for the rollback.
-    failure: Option<String>,
+    rollback_reason: Option<String>,
     /// True if the outcome was already added to the history when the decision was queued for deletion.
     in_history: bool,
     finished: bool,
@@ -146,7 +146,7 @@ impl CommitDriver {
         while !self.finished {
             let input = tokio::select! {
                 Some(input) = self.in_flight.next(), if !self.in_flight.is_empty() => input,
-                Some(()) = self.admitted.recv() => Input::Admitted,
+                Some(()) = self.admission_receiver.recv() => Input::Admitted,
                 () = self.coordinator.sleep_until(self.machine.wake_at()) => Input::Tick,
                 () = self.coordinator.wait_until_abandoned() => return self.abandon().await,
             };
@@ -161,8 +161,8 @@ impl CommitDriver {
     /// Acknowledges the commit to the client early if it is decided and participant `p` is down. The participant
     /// applies the commit when it recovers, and neither the client nor the transaction's locks wait for that.
     async fn acknowledge_if_down(&mut self, p: ParticipantId) {
-        let is_down = self.branches.get(&p).is_some_and(|part| part.site.is_down());
-        if is_down && self.client.is_some() && self.committed().is_some() {
+        let is_down = self.branches.get(&p).is_some_and(|commit_branch| commit_branch.site.is_down());
+        if is_down && self.client.is_some() && self.commit_timestamp().is_some() {
             let pending = self.coordinator.pending_participants(self.id);
             self.reply_to_client(Ok(Committed { pending })).await;
         }
@@ -173,7 +173,7 @@ impl CommitDriver {
     async fn abandon(mut self) {
         self.run_outcome_hook().await;
         if let Some(client) = self.client.take() {
-            let outcome = outcome_after_abandon(self.decided.take()).await;
+            let outcome = outcome_after_abandon(self.decision_write.take()).await;
             if outcome.is_ok() {
                 // Until their leases expire, other nodes may be unaware of the unapplied commit, and their reads would
                 // miss it.
@@ -191,24 +191,26 @@ impl CommitDriver {
             tracing::trace!(transaction = %self.id, %effect);
             match effect {
                 Effect::Release(p) => {
-                    if let Some(part) = self.branches.remove(&p) {
-                        part.branch.rollback();
+                    if let Some(commit_branch) = self.branches.remove(&p) {
+                        commit_branch.branch.rollback();
                     }
                 }
-                Effect::End(p) => self.end(p),
+                Effect::End(p) => self.end_branch(p),
                 Effect::Prepare(p) => {
                     self.request_timestamp();
                     self.prepare(p);
                 }
                 Effect::CommitOnePhase(p) => self.commit_one_phase(p),
                 Effect::Enter(participants) => {
-                    self.coordinator.request_admission(self.id, participants, self.admit.clone())
+                    self.coordinator.request_admission(self.id, participants, self.admission_sender.clone())
                 }
-                Effect::Log { decision, with } => self.log(&decision, with),
+                Effect::Log { decision, last_agent: home_participant } => {
+                    self.log_decision(&decision, home_participant)
+                }
                 Effect::QueryLog(_) => self.check_decision_logged(),
                 Effect::Commit(p) => {
                     self.coordinator.record_decision_sent(self.id, p, true);
-                    self.finish(p, true);
+                    self.finish_prepared(p, true);
                 }
                 Effect::Abort(p) => {
                     self.coordinator.record_decision_sent(self.id, p, false);
@@ -232,7 +234,7 @@ impl CommitDriver {
                     self.in_history = true;
                     self.coordinator.log_cleaner.queue_delete(decision);
                 }
-                Effect::Done => self.done().await,
+                Effect::Done => self.complete().await,
             }
         }
     }
@@ -242,7 +244,7 @@ impl CommitDriver {
         self.in_flight.push(request.boxed());
     }
 
-    fn end(&mut self, p: ParticipantId) {
+    fn end_branch(&mut self, p: ParticipantId) {
         let Some(branch) = self.branch(p) else { return };
         self.start_request(async move {
             match branch.commit().await {
@@ -255,7 +257,7 @@ impl CommitDriver {
 
     fn prepare(&mut self, p: ParticipantId) {
         let Some(branch) = self.branch(p) else { return };
-        self.coordinator.sites.ownership.require_mark(p);
+        self.coordinator.sites.ownership.require_marker(p);
         let name = prepared_name(self.machine.gid(p));
         let vote = async move {
             let name = match name {
@@ -297,9 +299,9 @@ impl CommitDriver {
 
     fn commit_one_phase(&mut self, p: ParticipantId) {
         let Some(branch) = self.branch(p) else { return };
-        let decided = async move { branch.commit().await }.boxed().shared();
-        self.decided = Some(decided.clone());
-        self.start_request(decided.map(move |outcome| match outcome {
+        let decision_write = async move { branch.commit().await }.boxed().shared();
+        self.decision_write = Some(decision_write.clone());
+        self.start_request(decision_write.map(move |outcome| match outcome {
             Ok(_) => Input::Committed(p),
             Err(error) if error.outcome() == Outcome::Indeterminate => Input::Lost(p),
             Err(error) => Input::Rejected(p, error),
@@ -307,14 +309,16 @@ impl CommitDriver {
     }
 
     /// Writes the decision record, atomically with the home participant's branch if there is one.
-    fn log(&mut self, decision: &Decision, with: Option<ParticipantId>) {
-        let (branch, home) = (with.and_then(|p| self.branch(p)), self.coordinator.home.clone());
-        let (mut decision, stamp, id) = (decision.clone(), self.timestamp.clone(), self.id);
+    fn log_decision(&mut self, decision: &Decision, home_participant: Option<ParticipantId>) {
+        let (branch, home) = (home_participant.and_then(|p| self.branch(p)), self.coordinator.home.clone());
+        let (mut decision, timestamp_request, id) = (decision.clone(), self.timestamp.clone(), self.id);
         let coordinator = self.coordinator.clone();
-        let decided = async move {
-            decision.timestamp = match stamp {
-                Some(stamp) if coordinator.has_timestamps.load(Ordering::Relaxed) => stamp.await,
-                Some(stamp) => stamp.now_or_never().flatten(),
+        let decision_write = async move {
+            decision.timestamp = match timestamp_request {
+                Some(timestamp_request) if coordinator.has_timestamps.load(Ordering::Relaxed) => {
+                    timestamp_request.await
+                }
+                Some(timestamp_request) => timestamp_request.now_or_never().flatten(),
                 None => None,
             };
             coordinator.record_timestamp(id, decision.timestamp);
@@ -325,9 +329,9 @@ impl CommitDriver {
             log::write(&*branch, &decision)?;
             branch.commit().await
         };
-        let decided = decided.boxed().shared();
-        self.decided = Some(decided.clone());
-        self.start_request(decided.map(|outcome| match outcome {
+        let decision_write = decision_write.boxed().shared();
+        self.decision_write = Some(decision_write.clone());
+        self.start_request(decision_write.map(|outcome| match outcome {
             Ok(_) => Input::Logged,
             Err(error) if error.outcome() == Outcome::Indeterminate => Input::LogLost,
             Err(error) => Input::LogRejected(error),
@@ -338,28 +342,28 @@ impl CommitDriver {
     /// of that write is final. After an indeterminate result the journal rejects all writes, and the outcome is
     /// determined when the node restarts.
     fn check_decision_logged(&mut self) {
-        let Some(decided) = self.decided.clone() else { return };
-        self.start_request(decided.map(|outcome| match outcome {
+        let Some(decision_write) = self.decision_write.clone() else { return };
+        self.start_request(decision_write.map(|outcome| match outcome {
             Ok(_) => Input::LogQueried(true),
             Err(error) if error.outcome() == Outcome::Indeterminate => Input::LogLost,
             Err(_) => Input::LogQueried(false),
         }));
     }
 
-    fn finish(&mut self, p: ParticipantId, commit: bool) {
-        let Some(part) = self.branches.get(&p) else { return };
+    fn finish_prepared(&mut self, p: ParticipantId, commit: bool) {
+        let Some(commit_branch) = self.branches.get(&p) else { return };
         // The site's connection options may have changed since the transaction began.
-        let site = self.coordinator.site(p).unwrap_or_else(|| part.site.clone());
+        let site = self.coordinator.site(p).unwrap_or_else(|| commit_branch.site.clone());
         let name = prepared_name(self.machine.gid(p));
         // Use a separate task so that the decision is applied even while the driver waits for something else.
-        let finishing = tokio::spawn(async move {
-            let finished = match name {
+        let task = tokio::spawn(async move {
+            let result = match name {
                 Ok(name) => site.finish(&name, commit).await,
                 Err(error) => Err(error),
             };
-            match finished {
-                Ok(FinishOutcome::Now) if commit => Input::Committed(p),
-                Ok(FinishOutcome::Now) => Input::Aborted(p),
+            match result {
+                Ok(FinishOutcome::Resolved) if commit => Input::Committed(p),
+                Ok(FinishOutcome::Resolved) => Input::Aborted(p),
                 Ok(FinishOutcome::Missing) => Input::Missing(p),
                 Err(error) => {
                     tracing::debug!(participant = %p, %error, commit, "could not resolve prepared branch");
@@ -367,17 +371,18 @@ impl CommitDriver {
                 }
             }
         });
-        self.start_request(finishing.map(move |finished| finished.unwrap_or(Input::Lost(p))));
+        self.start_request(task.map(move |result| result.unwrap_or(Input::Lost(p))));
     }
 
     fn abort(&mut self, p: ParticipantId) {
-        let Some(part) = self.branches.get(&p) else { return };
+        let Some(commit_branch) = self.branches.get(&p) else { return };
         let Some(vote) = self.votes.get(&p).cloned() else {
-            part.branch.rollback();
+            commit_branch.branch.rollback();
             self.start_request(std::future::ready(Input::Aborted(p)));
             return;
         };
-        let (site, branch, name) = (part.site.clone(), part.branch.clone(), prepared_name(self.machine.gid(p)));
+        let (site, branch, name) =
+            (commit_branch.site.clone(), commit_branch.branch.clone(), prepared_name(self.machine.gid(p)));
         self.start_request(async move {
             if let Vote::No(_) = vote.await {
                 branch.rollback();
@@ -385,7 +390,7 @@ impl CommitDriver {
             }
             let Ok(name) = name else { return Input::Lost(p) };
             match site.finish(&name, false).await {
-                Ok(FinishOutcome::Now) => Input::Aborted(p),
+                Ok(FinishOutcome::Resolved) => Input::Aborted(p),
                 Ok(FinishOutcome::Missing) => Input::Missing(p),
                 Err(_) => Input::Lost(p),
             }
@@ -393,12 +398,12 @@ impl CommitDriver {
     }
 
     fn branch(&self, p: ParticipantId) -> Option<Arc<dyn Branch>> {
-        self.branches.get(&p).map(|part| part.branch.clone())
+        self.branches.get(&p).map(|commit_branch| commit_branch.branch.clone())
     }
 
     /// Returns the commit timestamp if the transaction has committed.
-    fn committed(&self) -> Option<Timestamp> {
-        self.decided.as_ref()?.peek()?.as_ref().ok().copied()
+    fn commit_timestamp(&self) -> Option<Timestamp> {
+        self.decision_write.as_ref()?.peek()?.as_ref().ok().copied()
     }
 
     async fn reply_to_client(&mut self, result: Result<Committed>) {
@@ -413,18 +418,18 @@ impl CommitDriver {
                     if let Some(term) = &self.coordinator.term {
                         // Notify all nodes before the client, so that the client's next read sees the commit on any
                         // node.
-                        term.broadcast(&NodeRequest::Overdue(committed.pending)).await;
+                        term.broadcast(&NodeRequest::UnappliedCommits(committed.pending)).await;
                     }
                 }
-                Ok(self.committed().unwrap_or(Timestamp(0)))
+                Ok(self.commit_timestamp().unwrap_or(Timestamp(0)))
             }
             Err(error) => {
-                self.failure = Some(format!("{}: {}", error.kind().sqlstate(), error.message()));
+                self.rollback_reason = Some(format!("{}: {}", error.kind().sqlstate(), error.message()));
                 Err(error)
             }
         };
         let is_undecided =
-            result.as_ref().is_err_and(|e| e.outcome() == Outcome::Indeterminate) && self.committed().is_none();
+            result.as_ref().is_err_and(|e| e.outcome() == Outcome::Indeterminate) && self.commit_timestamp().is_none();
         if !is_undecided {
             self.run_outcome_hook().await;
         }
@@ -437,14 +442,14 @@ impl CommitDriver {
     /// Runs the outcome hook, unless it has already run.
     async fn run_outcome_hook(&mut self) {
         if let Some(outcome_hook) = self.outcome_hook.take() {
-            outcome_hook.on_outcome(self.committed().is_some()).await;
+            outcome_hook.on_outcome(self.commit_timestamp().is_some()).await;
         }
     }
 
-    async fn done(&mut self) {
+    async fn complete(&mut self) {
         self.run_outcome_hook().await;
         if !self.in_history {
-            self.coordinator.record_outcome(self.id, self.committed().is_some(), self.failure.take());
+            self.coordinator.record_outcome(self.id, self.commit_timestamp().is_some(), self.rollback_reason.take());
         }
         self.coordinator.active.lock().remove(&self.id);
         self.finished = true;
@@ -453,11 +458,13 @@ impl CommitDriver {
 
 /// Determines the transaction's outcome after this node has been fenced and can no longer record decisions. An
 /// unrecorded decision will never be recorded, and recovery rolls back the prepared branches.
-async fn outcome_after_abandon(decided: Option<Shared<BoxFuture<'static, Result<Timestamp>>>>) -> Result<Timestamp> {
-    let recorded = match decided {
+async fn outcome_after_abandon(
+    decision_write: Option<Shared<BoxFuture<'static, Result<Timestamp>>>>,
+) -> Result<Timestamp> {
+    let recorded = match decision_write {
         None => Some(None),
         // The result of the log write is final.
-        Some(decided) => match tokio::time::timeout(DECISION_LOOKUP_TIMEOUT, decided).await {
+        Some(decision_write) => match tokio::time::timeout(DECISION_LOOKUP_TIMEOUT, decision_write).await {
             Ok(Ok(timestamp)) => Some(Some(timestamp)),
             Ok(Err(error)) if error.outcome() == Outcome::Determinate => Some(None),
             _ => None,

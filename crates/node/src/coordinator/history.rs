@@ -26,9 +26,11 @@ pub(crate) struct Entry {
     pub(crate) participants: Vec<ParticipantId>,
     /// Start time of the commit, in microseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) began: Option<i64>,
+    #[serde(rename = "began")]
+    pub(crate) started_at: Option<i64>,
     /// End time, in microseconds since the Unix epoch.
-    pub(crate) ended: i64,
+    #[serde(rename = "ended")]
+    pub(crate) ended_at: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reason: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -37,7 +39,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     fn key(&self) -> Vec<u8> {
-        [persist::HISTORY, format!("{:020}/{}", self.ended.max(0), self.transaction).as_bytes()].concat()
+        [persist::HISTORY, format!("{:020}/{}", self.ended_at.max(0), self.transaction).as_bytes()].concat()
     }
 }
 
@@ -46,72 +48,72 @@ impl Entry {
 pub(crate) struct History {
     entries: VecDeque<Entry>,
     /// Number of leading entries that are already stored.
-    stored: usize,
+    stored_count: usize,
     /// Keys of evicted entries that must still be deleted from the store.
-    stale: Vec<Vec<u8>>,
+    evicted_keys: Vec<Vec<u8>>,
 }
 
 /// History changes to be written to the store.
 pub(super) struct HistoryChanges {
-    new: Vec<Entry>,
-    stale: Vec<Vec<u8>>,
+    new_entries: Vec<Entry>,
+    evicted_keys: Vec<Vec<u8>>,
 }
 
 impl History {
     /// Loads the history stored by earlier incarnations.
     pub(crate) fn read(branch: &dyn Branch) -> Result<Self> {
         let entries: VecDeque<Entry> = persist::list(branch, "finished transaction", persist::HISTORY, FORMAT)?.into();
-        let mut history = History { stored: entries.len(), entries, stale: vec![] };
-        history.trim();
+        let mut history = History { stored_count: entries.len(), entries, evicted_keys: vec![] };
+        history.evict_excess();
         Ok(history)
     }
 
     pub(super) fn add(&mut self, entry: Entry) {
         self.entries.push_back(entry);
-        self.trim();
+        self.evict_excess();
     }
 
-    fn trim(&mut self) {
+    fn evict_excess(&mut self) {
         while self.entries.len() > MAX_ENTRIES
             && let Some(oldest) = self.entries.pop_front()
         {
-            if self.stored > 0 {
-                self.stored -= 1;
-                self.stale.push(oldest.key());
+            if self.stored_count > 0 {
+                self.stored_count -= 1;
+                self.evicted_keys.push(oldest.key());
             }
         }
     }
 
     /// Returns the entries, newest first.
-    pub(super) fn newest(&self) -> impl Iterator<Item = &Entry> {
+    pub(super) fn newest_first(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().rev()
     }
 
     /// Returns the unwritten changes and marks them as stored.
     pub(super) fn take_changes(&mut self) -> HistoryChanges {
-        let new = self.entries.range(self.stored..).cloned().collect();
-        self.stored = self.entries.len();
-        HistoryChanges { new, stale: std::mem::take(&mut self.stale) }
+        let new_entries = self.entries.range(self.stored_count..).cloned().collect();
+        self.stored_count = self.entries.len();
+        HistoryChanges { new_entries, evicted_keys: std::mem::take(&mut self.evicted_keys) }
     }
 
     /// Marks `changes` as unwritten again after a failed write.
     pub(super) fn restore_changes(&mut self, changes: HistoryChanges) {
         // Writing an entry twice or deleting a missing one is harmless.
-        self.stored = self.stored.saturating_sub(changes.new.len());
-        self.stale.extend(changes.stale);
+        self.stored_count = self.stored_count.saturating_sub(changes.new_entries.len());
+        self.evicted_keys.extend(changes.evicted_keys);
     }
 }
 
 impl HistoryChanges {
     pub(super) fn is_empty(&self) -> bool {
-        self.new.is_empty() && self.stale.is_empty()
+        self.new_entries.is_empty() && self.evicted_keys.is_empty()
     }
 
     pub(super) fn write(&self, branch: &dyn Branch) -> Result<()> {
-        for key in &self.stale {
+        for key in &self.evicted_keys {
             persist::remove(branch, key)?;
         }
-        self.new.iter().try_for_each(|entry| persist::write(branch, &entry.key(), FORMAT, entry))
+        self.new_entries.iter().try_for_each(|entry| persist::write(branch, &entry.key(), FORMAT, entry))
     }
 }
 
@@ -122,10 +124,10 @@ mod tests {
     use atoll_protocol::Incarnation;
 
     fn entry(sequence: u64) -> Entry {
-        let coordinator = Incarnation { node: NodeId(1), run: 1 };
+        let coordinator = Incarnation { node: NodeId(1), number: 1 };
         let transaction = TransactionId { cluster: ClusterId(1), coordinator, sequence };
-        let (participants, ended) = (vec![], sequence as i64);
-        Entry { transaction, committed: true, participants, began: None, ended, reason: None, timestamp: None }
+        let (participants, ended_at) = (vec![], sequence as i64);
+        Entry { transaction, committed: true, participants, started_at: None, ended_at, reason: None, timestamp: None }
     }
 
     #[test]
@@ -133,18 +135,18 @@ mod tests {
         let mut history = History::default();
         (0..10).for_each(|n| history.add(entry(n)));
         let first = history.take_changes();
-        assert_eq!((first.new.len(), first.stale.len()), (10, 0));
+        assert_eq!((first.new_entries.len(), first.evicted_keys.len()), (10, 0));
         assert!(history.take_changes().is_empty());
         // Exceed the limit by five, which evicts five stored entries and no new ones.
         (10..10 + MAX_ENTRIES as u64 - 5).for_each(|n| history.add(entry(n)));
         let second = history.take_changes();
-        assert_eq!((second.new.len(), second.stale.len()), (MAX_ENTRIES - 5, 5));
+        assert_eq!((second.new_entries.len(), second.evicted_keys.len()), (MAX_ENTRIES - 5, 5));
         history.restore_changes(second);
-        let again = history.take_changes();
-        assert_eq!((again.new.len(), again.stale.len()), (MAX_ENTRIES - 5, 5));
-        assert_eq!(history.newest().map(|e| e.ended).next(), Some(MAX_ENTRIES as i64 + 4));
+        let retried = history.take_changes();
+        assert_eq!((retried.new_entries.len(), retried.evicted_keys.len()), (MAX_ENTRIES - 5, 5));
+        assert_eq!(history.newest_first().map(|e| e.ended_at).next(), Some(MAX_ENTRIES as i64 + 4));
         (0..3 * MAX_ENTRIES as u64).for_each(|n| history.add(entry(n + 100_000)));
         let third = history.take_changes();
-        assert_eq!((third.new.len(), third.stale.len()), (MAX_ENTRIES, MAX_ENTRIES));
+        assert_eq!((third.new_entries.len(), third.evicted_keys.len()), (MAX_ENTRIES, MAX_ENTRIES));
     }
 }

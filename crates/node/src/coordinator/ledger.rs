@@ -19,10 +19,10 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LedgerTime {
     event_count: u64,
-    pub(crate) at: Instant,
+    pub(crate) instant: Instant,
 }
 
-struct Window {
+struct CommitWindow {
     participants: Vec<ParticipantId>,
     unapplied: BTreeSet<ParticipantId>,
     admitted: bool,
@@ -32,20 +32,20 @@ struct Window {
 #[derive(Default)]
 pub(super) struct CommitLedger {
     event_count: u64,
-    windows: HashMap<TransactionId, Window>,
+    windows: HashMap<TransactionId, CommitWindow>,
     /// The last time that a window was open for each pair of participants (smaller ID first). Bounded by the number of
     /// pairs.
-    last: HashMap<(ParticipantId, ParticipantId), LedgerTime>,
+    last_open: HashMap<(ParticipantId, ParticipantId), LedgerTime>,
 }
 
 impl CommitLedger {
     pub(super) fn now(&self) -> LedgerTime {
-        LedgerTime { event_count: self.event_count, at: Instant::now() }
+        LedgerTime { event_count: self.event_count, instant: Instant::now() }
     }
 
-    pub(super) fn enter(&mut self, id: TransactionId, participants: &[ParticipantId]) {
+    pub(super) fn register(&mut self, id: TransactionId, participants: &[ParticipantId]) {
         let unapplied = participants.iter().copied().collect();
-        self.windows.insert(id, Window { participants: participants.to_vec(), unapplied, admitted: false });
+        self.windows.insert(id, CommitWindow { participants: participants.to_vec(), unapplied, admitted: false });
     }
 
     pub(super) fn admit(&mut self, id: TransactionId) {
@@ -55,7 +55,7 @@ impl CommitLedger {
         self.record_window(&participants);
     }
 
-    pub(super) fn applied(&mut self, id: TransactionId, participant: ParticipantId) {
+    pub(super) fn record_applied(&mut self, id: TransactionId, participant: ParticipantId) {
         let Some(window) = self.windows.get_mut(&id) else { return };
         window.unapplied.remove(&participant);
         if window.unapplied.is_empty()
@@ -82,36 +82,36 @@ impl CommitLedger {
 
     /// Like [`CommitLedger::is_consistent`], for snapshots that are at most `max_age` old.
     pub(super) fn is_consistent_within(&self, all: &[ParticipantId], new: &[ParticipantId], max_age: Duration) -> bool {
-        new.iter().all(|new| self.closed_before(all, *new, |last| last.at.elapsed() > max_age))
+        new.iter().all(|new| self.closed_before(all, *new, |last| last.instant.elapsed() > max_age))
     }
 
     fn closed_before(
         &self,
         others: &[ParticipantId],
         new: ParticipantId,
-        before: impl Fn(&LedgerTime) -> bool,
+        is_early_enough: impl Fn(&LedgerTime) -> bool,
     ) -> bool {
         let open = |other: ParticipantId| {
             self.windows
                 .values()
                 .any(|w| w.admitted && w.participants.contains(&other) && w.participants.contains(&new))
         };
-        let closed = |other: ParticipantId| self.last.get(&pair(other, new)).is_none_or(&before);
+        let closed = |other: ParticipantId| self.last_open.get(&ordered_pair(other, new)).is_none_or(&is_early_enough);
         others.iter().copied().filter(|other| *other != new).all(|other| !open(other) && closed(other))
     }
 
     fn record_window(&mut self, participants: &[ParticipantId]) {
         self.event_count += 1;
         let now = self.now();
-        for (at, a) in participants.iter().enumerate() {
-            for b in &participants[at + 1..] {
-                self.last.insert(pair(*a, *b), now);
+        for (position, a) in participants.iter().enumerate() {
+            for b in &participants[position + 1..] {
+                self.last_open.insert(ordered_pair(*a, *b), now);
             }
         }
     }
 }
 
-fn pair(a: ParticipantId, b: ParticipantId) -> (ParticipantId, ParticipantId) {
+fn ordered_pair(a: ParticipantId, b: ParticipantId) -> (ParticipantId, ParticipantId) {
     if a < b { (a, b) } else { (b, a) }
 }
 
@@ -126,7 +126,7 @@ mod tests {
     const C: ParticipantId = ParticipantId(3);
 
     fn id(sequence: u64) -> TransactionId {
-        let coordinator = Incarnation { node: NodeId(1), run: 1 };
+        let coordinator = Incarnation { node: NodeId(1), number: 1 };
         TransactionId { cluster: ClusterId(1), coordinator, sequence }
     }
 
@@ -135,7 +135,7 @@ mod tests {
         let mut ledger = CommitLedger::default();
         let before = ledger.now();
         assert!(ledger.is_consistent(&[A], &[B], before));
-        ledger.enter(id(1), &[B, A]);
+        ledger.register(id(1), &[B, A]);
         assert!(ledger.is_consistent(&[A], &[B], before), "a commit is invisible before admission");
         ledger.admit(id(1));
         let during = ledger.now();
@@ -145,9 +145,9 @@ mod tests {
             ledger.is_consistent(&[A], &[C], before) && ledger.is_consistent(&[C], &[B], before),
             "a commit that covers only one of the two participants does not conflict"
         );
-        ledger.applied(id(1), A);
+        ledger.record_applied(id(1), A);
         assert!(!ledger.is_consistent(&[A], &[B], during));
-        ledger.applied(id(1), B);
+        ledger.record_applied(id(1), B);
         assert!(!ledger.is_consistent(&[C, A], &[B], during), "the window was open after the first snapshot");
         assert!(ledger.is_consistent(&[C, A], &[B], ledger.now()));
         assert!(
@@ -161,7 +161,7 @@ mod tests {
     fn commit_withdrawn_before_admission_opens_no_window() {
         let mut ledger = CommitLedger::default();
         let before = ledger.now();
-        ledger.enter(id(1), &[A, B]);
+        ledger.register(id(1), &[A, B]);
         ledger.withdraw(id(1));
         assert!(ledger.is_consistent(&[A], &[B], before));
     }

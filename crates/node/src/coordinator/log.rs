@@ -56,7 +56,7 @@ impl LogCleaner {
 
     /// Returns the finished transactions, newest first.
     pub(super) fn history(&self) -> Vec<Entry> {
-        self.0.history.lock().newest().cloned().collect()
+        self.0.history.lock().newest_first().cloned().collect()
     }
 
     /// Queues a record for deletion. Its history entry must already have been added.

@@ -86,11 +86,11 @@ pub(crate) struct RecoveredState {
 /// The node's transaction coordinator.
 pub(crate) struct Coordinator {
     options: TransactionOptions,
-    names: ParticipantNames,
+    participant_names: ParticipantNames,
     cluster: ClusterId,
     me: Incarnation,
     resolves_in_doubt: bool,
-    began: Instant,
+    started_at: Instant,
     sites: Arc<Sites>,
     home: Arc<dyn Site>,
     /// The current term, if other nodes also run transactions.
@@ -122,13 +122,13 @@ impl Coordinator {
         term: Option<Arc<Term>>,
     ) -> Arc<Coordinator> {
         let me = recovered.me;
-        let began = Instant::now();
-        let others = others(&sites, &*home);
-        let settings = recovery::Options {
+        let started_at = Instant::now();
+        let others = non_home_participants(&sites, &*home);
+        let recovery_options = recovery::Options {
             timeout: options.timeout,
             sweep_interval: options.sweep,
             retry: options.retry,
-            first_live_incarnation: if term.as_ref().is_none_or(|term| term.is_coordinator()) { me.run } else { 0 },
+            first_live_incarnation: if term.as_ref().is_none_or(|term| term.is_coordinator()) { me.number } else { 0 },
             ..recovery::Options::new(recovered.cluster, me)
         };
         // A site that is no longer in the catalog holds no replicas, so commit decisions need not be applied there.
@@ -136,25 +136,26 @@ impl Coordinator {
             recovered.decisions.iter().flat_map(|d| d.prepared.iter().copied()).collect();
         let dropped = dropped.into_iter().filter(|p| !others.contains(p));
         let now = Time::default();
-        let (mut recovery, mut effects) = Recovery::begin(now, settings, others.iter().copied(), recovered.decisions);
+        let (mut recovery, mut effects) =
+            Recovery::begin(now, recovery_options, others.iter().copied(), recovered.decisions);
         for p in dropped {
             tracing::warn!(participant = %p, "the decision log refers to a participant whose site was dropped");
             effects.extend(recovery.step(now, recovery::Input::Remove(p)));
         }
-        let names = names(sites.clone(), home.participant());
-        let waits =
+        let names = participant_names(sites.clone(), home.participant());
+        let snapshot_options =
             snapshot::Options { timeout: options.timeout, names: names.clone(), ..snapshot::Options::default() };
         let coordinator = Arc::new(Coordinator {
             options,
-            names,
+            participant_names: names,
             cluster: recovered.cluster,
             me,
             resolves_in_doubt: recovered.resolves_in_doubt,
-            began,
+            started_at,
             log_cleaner: log::LogCleaner::start(home.clone(), recovered.history),
             sequence: AtomicU64::new(1),
             active: Mutex::default(),
-            reads: Mutex::new(reads::SnapshotDriver::new(waits, others.iter().copied())),
+            reads: Mutex::new(reads::SnapshotDriver::new(snapshot_options, others.iter().copied())),
             recovery: Mutex::new(recovery),
             wake: Arc::default(),
             single_participant: AtomicBool::new(others.is_empty()),
@@ -212,11 +213,11 @@ impl Coordinator {
     /// further decisions, and `log` must contain all decisions.
     pub(crate) fn take_over(self: &Arc<Self>, failed: Incarnation, log: Vec<Decision>) {
         let is_from_failed = |decision: &Decision| {
-            let by = decision.transaction.coordinator;
-            by.node == failed.node && by.run <= failed.run
+            let owner = decision.transaction.coordinator;
+            owner.node == failed.node && owner.number <= failed.number
         };
         let log = log.into_iter().filter(is_from_failed).collect();
-        self.recover(recovery::Input::Died { node: failed.node, through: failed.run, log });
+        self.recover(recovery::Input::Died { node: failed.node, through: failed.number, log });
     }
 
     /// Returns true if no reachable participant has unresolved branches of failed coordinators.
@@ -257,13 +258,13 @@ impl Coordinator {
     }
 
     fn now(&self) -> Time {
-        Time(self.began.elapsed().as_millis().try_into().unwrap_or(u64::MAX))
+        Time(self.started_at.elapsed().as_millis().try_into().unwrap_or(u64::MAX))
     }
 
     /// Sleeps until the given state machine time, or forever if it is `None`.
     async fn sleep_until(&self, time: Option<Time>) {
         match time {
-            Some(time) => tokio::time::sleep_until(self.began + Duration::from_millis(time.0)).await,
+            Some(time) => tokio::time::sleep_until(self.started_at + Duration::from_millis(time.0)).await,
             None => std::future::pending().await,
         }
     }
@@ -282,7 +283,7 @@ impl Drop for Coordinator {
 }
 
 /// Returns the participant names used in messages to clients.
-fn names(sites: Arc<Sites>, home: ParticipantId) -> ParticipantNames {
+fn participant_names(sites: Arc<Sites>, home: ParticipantId) -> ParticipantNames {
     ParticipantNames::new(move |participant| match sites.describe(participant) {
         Some(_) if participant == home => "the embedded sites".to_owned(),
         None if participant == home => "the catalog".to_owned(),
@@ -292,7 +293,7 @@ fn names(sites: Arc<Sites>, home: ParticipantId) -> ParticipantNames {
 }
 
 /// Returns all participants except the home participant, which does not prepare.
-fn others(sites: &Sites, home: &dyn Site) -> BTreeSet<ParticipantId> {
+fn non_home_participants(sites: &Sites, home: &dyn Site) -> BTreeSet<ParticipantId> {
     let all = sites.participants();
     all.into_iter().filter(|p| *p != home.participant()).collect()
 }

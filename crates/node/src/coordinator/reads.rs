@@ -30,7 +30,7 @@ pub(super) struct SnapshotDriver {
     ledger: CommitLedger,
     commits: HashMap<TransactionId, UnboundedSender<()>>,
     readers: HashMap<ReaderId, UnboundedSender<ReadInstruction>>,
-    next: u64,
+    next_reader_id: u64,
 }
 
 /// Time for which optimistic snapshots are disabled after a conflict, in microseconds.
@@ -40,13 +40,13 @@ const CONTENTION_BACKOFF_MICROS: u64 = 100_000;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl SnapshotDriver {
-    pub(super) fn new(options: Options, unsettled: impl IntoIterator<Item = ParticipantId>) -> Self {
+    pub(super) fn new(options: Options, unresolved: impl IntoIterator<Item = ParticipantId>) -> Self {
         SnapshotDriver {
-            snapshots: SnapshotCoordinator::new(options, unsettled),
+            snapshots: SnapshotCoordinator::new(options, unresolved),
             ledger: CommitLedger::default(),
             commits: HashMap::new(),
             readers: HashMap::new(),
-            next: 0,
+            next_reader_id: 0,
         }
     }
 
@@ -54,8 +54,8 @@ impl SnapshotDriver {
     /// or read attempt.
     fn step(&mut self, now: atoll_protocol::Time, input: Input) {
         match &input {
-            Input::Enter(id, participants) => self.ledger.enter(*id, participants),
-            Input::Applied(id, participant) => self.ledger.applied(*id, *participant),
+            Input::Enter(id, participants) => self.ledger.register(*id, participants),
+            Input::Applied(id, participant) => self.ledger.record_applied(*id, *participant),
             Input::Withdraw(id) => self.ledger.withdraw(*id),
             _ => {}
         }
@@ -91,15 +91,15 @@ impl Coordinator {
         reads.step(self.now(), input);
     }
 
-    /// Requests admission to the second phase of a commit. `admitted` receives one message when it is granted.
+    /// Requests admission to the second phase of a commit. `admission_sender` receives one message when it is granted.
     pub(super) fn request_admission(
         &self,
         id: TransactionId,
         participants: Vec<ParticipantId>,
-        admitted: UnboundedSender<()>,
+        admission_sender: UnboundedSender<()>,
     ) {
         let mut reads = self.reads.lock();
-        reads.commits.insert(id, admitted);
+        reads.commits.insert(id, admission_sender);
         reads.step(self.now(), Input::Enter(id, participants));
     }
 
@@ -114,7 +114,7 @@ impl Coordinator {
     /// # Errors
     /// `SiteUnavailable`, immediately if the site is down.
     pub(crate) async fn wait_for_acknowledged_commits(self: &Arc<Self>, participant: ParticipantId) -> Result<()> {
-        let doubt = self.term.as_ref().map_or(0, |term| term.unapplied_version(participant));
+        let unapplied_version = self.term.as_ref().map_or(0, |term| term.unapplied_version(participant));
         if self.has_single_participant() || self.has_applied_acknowledged_commits(participant) {
             return Ok(());
         }
@@ -123,14 +123,14 @@ impl Coordinator {
         }
         self.open_snapshots(vec![participant], |_| async { Ok(()) }).await?;
         if let Some(term) = &self.term {
-            term.mark_applied(participant, doubt);
+            term.mark_applied(participant, unapplied_version);
         }
         Ok(())
     }
 
     fn has_applied_acknowledged_commits(&self, participant: ParticipantId) -> bool {
         self.term.as_ref().is_none_or(|term| term.unapplied_version(participant) == 0)
-            && self.reads.lock().snapshots.is_clear(participant)
+            && self.reads.lock().snapshots.can_read_immediately(participant)
     }
 
     /// Records the failure of another coordinator, which may have left partially applied commits at any participant.
@@ -170,16 +170,16 @@ impl Coordinator {
             let mut margin = Duration::from_millis(5);
             loop {
                 let sent_at = Instant::now();
-                let max_age = since.at.elapsed() + margin;
+                let max_age = since.instant.elapsed() + margin;
                 match term.call::<bool>(peer.node, &request(max_age)).await {
-                    Ok(true) if since.at.elapsed() > max_age => margin = 2 * sent_at.elapsed(),
+                    Ok(true) if since.instant.elapsed() > max_age => margin = 2 * sent_at.elapsed(),
                     Ok(consistent) => return consistent,
                     Err(_) => return false,
                 }
             }
         });
         // Commits that recovery applied for a failed node are not in any ledger.
-        join_all(checks).await.into_iter().all(|consistent| consistent) && !term.has_lost_since(since.at)
+        join_all(checks).await.into_iter().all(|consistent| consistent) && !term.has_member_left_since(since.instant)
     }
 
     /// Like [`Coordinator::is_consistent`], but checks only this node's commits, on behalf of another node.
@@ -199,7 +199,7 @@ impl Coordinator {
         participants: &[ParticipantId],
         take: impl Future<Output = Result<()>>,
     ) -> Result<bool> {
-        let now = || u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let now = || u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         if now() < self.contended_until.load(Ordering::Relaxed) {
             return Ok(false);
         }
@@ -244,7 +244,7 @@ impl Coordinator {
                 Err(SnapshotError::NoResponse(_)) => tokio::time::sleep(RETRY_DELAY).await,
             }
             if let Some(term) = &self.term {
-                term.check()?;
+                term.check_lease()?;
             }
         }
     }
@@ -260,18 +260,18 @@ impl Coordinator {
     {
         let others = self.term.as_ref().map(|term| term.other_members()).unwrap_or_default();
         let all = std::iter::once(None).chain(others.into_iter().map(Some));
-        let mut watches = try_join_all(all.map(|peer| self.watch(peer, participants))).await?;
+        let mut watches = try_join_all(all.map(|peer| self.start_watch(peer, participants))).await?;
         loop {
             *attempt += 1;
             {
-                let mut taking = pin!(take(*attempt));
+                let mut snapshots = pin!(take(*attempt));
                 // The only message expected while the snapshots are being taken is a failure.
-                let failing = select_all(watches.iter_mut().map(|watch| Box::pin(watch.next_instruction(self))));
+                let failure = select_all(watches.iter_mut().map(|watch| Box::pin(watch.next_instruction(self))));
                 tokio::select! {
-                    taken = &mut taking => taken.map_err(SnapshotError::Fatal)?,
-                    (instruction, ..) = failing => match instruction? {
+                    result = &mut snapshots => result.map_err(SnapshotError::Fatal)?,
+                    (instruction, ..) = failure => match instruction? {
                         ReadInstruction::Fail(error) => return Err(SnapshotError::Fatal(error)),
-                        ReadInstruction::Open | ReadInstruction::Use => return Err(SnapshotError::Fatal(out_of_order())),
+                        ReadInstruction::Open | ReadInstruction::Use => return Err(SnapshotError::Fatal(out_of_order_error())),
                     },
                 }
             }
@@ -283,7 +283,7 @@ impl Coordinator {
             // The other nodes keep their readers, so that after repeated conflicts they delay new commits.
             let renewed = watches.iter_mut().zip(accepted).filter(|(_, accepted)| *accepted);
             try_join_all(renewed.map(async |(watch, _)| {
-                *watch = self.watch(watch.remote_node(), participants).await?;
+                *watch = self.start_watch(watch.remote_node(), participants).await?;
                 Ok(())
             }))
             .await?;
@@ -291,7 +291,7 @@ impl Coordinator {
     }
 
     /// Registers a reader on a node (`None` for this node) and waits until the snapshots may be taken.
-    async fn watch(
+    async fn start_watch(
         self: &Arc<Self>,
         peer: Option<Incarnation>,
         participants: &[ParticipantId],
@@ -300,12 +300,12 @@ impl Coordinator {
             (Some(peer), Some(term)) => {
                 CommitWatch::Remote(term.watch_commits_on(peer, participants).await.map_err(SnapshotError::NoResponse)?)
             }
-            _ => CommitWatch::Local(self.reader(participants)),
+            _ => CommitWatch::Local(self.register_reader(participants)),
         };
         match watch.next_instruction(self).await? {
             ReadInstruction::Open => Ok(watch),
             ReadInstruction::Fail(error) => Err(SnapshotError::Fatal(error)),
-            ReadInstruction::Use => Err(SnapshotError::Fatal(out_of_order())),
+            ReadInstruction::Use => Err(SnapshotError::Fatal(out_of_order_error())),
         }
     }
 
@@ -318,47 +318,50 @@ impl Coordinator {
         participants: Vec<ParticipantId>,
         mut requester: RemoteReader,
     ) -> Result<()> {
-        let (mut reader, mut instructions) = self.reader(&participants);
+        let (mut reader, mut instructions) = self.register_reader(&participants);
         loop {
             let instruction = self.next_instruction(&mut instructions).await?;
             requester.send(&instruction).await?;
             match instruction {
                 ReadInstruction::Open => {}
                 ReadInstruction::Use => {
-                    reader.done = true;
+                    reader.is_unregistered = true;
                     return Ok(());
                 }
                 ReadInstruction::Fail(_) => return Ok(()),
             }
             tokio::select! {
-                opened = requester.wait_until_opened() => {
-                    opened?;
+                result = requester.wait_until_opened() => {
+                    result?;
                     self.step_snapshots(Input::Opened(reader.id));
                 }
-                failed = self.next_instruction(&mut instructions) => return requester.send(&failed?).await,
+                instruction = self.next_instruction(&mut instructions) => return requester.send(&instruction?).await,
             }
         }
     }
 
-    fn reader(self: &Arc<Self>, participants: &[ParticipantId]) -> (Reader, UnboundedReceiver<ReadInstruction>) {
+    fn register_reader(
+        self: &Arc<Self>,
+        participants: &[ParticipantId],
+    ) -> (SnapshotReader, UnboundedReceiver<ReadInstruction>) {
         let (sender, instructions) = mpsc::unbounded_channel();
         let mut reads = self.reads.lock();
-        let id = ReaderId(reads.next);
-        reads.next += 1;
+        let id = ReaderId(reads.next_reader_id);
+        reads.next_reader_id += 1;
         reads.readers.insert(id, sender);
         reads.step(self.now(), Input::Read(id, participants.to_vec()));
-        (Reader { id, coordinator: self.clone(), done: false }, instructions)
+        (SnapshotReader { id, coordinator: self.clone(), is_unregistered: false }, instructions)
     }
 
     /// Waits for the reader's next instruction, firing the state machine's timers in the meantime.
     async fn next_instruction(&self, instructions: &mut UnboundedReceiver<ReadInstruction>) -> Result<ReadInstruction> {
         loop {
-            let wake = self.reads.lock().snapshots.wake_at();
+            let wake_time = self.reads.lock().snapshots.wake_at();
             tokio::select! {
                 instruction = instructions.recv() => {
                     return instruction.ok_or_else(|| Error::internal("snapshot reader was unregistered unexpectedly"));
                 }
-                () = self.sleep_until(wake) => self.step_snapshots(Input::Tick),
+                () = self.sleep_until(wake_time) => self.step_snapshots(Input::Tick),
             }
         }
     }
@@ -374,7 +377,7 @@ enum SnapshotError {
 
 /// A reader, on this or another node, that detects partially applied commits.
 enum CommitWatch {
-    Local((Reader, UnboundedReceiver<ReadInstruction>)),
+    Local((SnapshotReader, UnboundedReceiver<ReadInstruction>)),
     Remote(RemoteWatch),
 }
 
@@ -406,7 +409,7 @@ impl CommitWatch {
             ReadInstruction::Fail(error) => Err(SnapshotError::Fatal(error)),
             ReadInstruction::Use => {
                 if let CommitWatch::Local((reader, _)) = self {
-                    reader.done = true;
+                    reader.is_unregistered = true;
                 }
                 Ok(true)
             }
@@ -414,23 +417,23 @@ impl CommitWatch {
     }
 }
 
-fn out_of_order() -> Error {
+fn out_of_order_error() -> Error {
     Error::internal("snapshot reader received a message out of order")
 }
 
 /// A reader registered with the state machine. Unregisters itself on drop.
-struct Reader {
+struct SnapshotReader {
     id: ReaderId,
     coordinator: Arc<Coordinator>,
     /// True if the state machine has already removed the reader.
-    done: bool,
+    is_unregistered: bool,
 }
 
-impl Drop for Reader {
+impl Drop for SnapshotReader {
     fn drop(&mut self) {
         let mut reads = self.coordinator.reads.lock();
         reads.readers.remove(&self.id);
-        if !self.done {
+        if !self.is_unregistered {
             let now = self.coordinator.now();
             reads.step(now, Input::Leave(self.id));
         }

@@ -13,17 +13,21 @@ use tokio::sync::Notify;
 /// Fires the recovery state machine's timers until the coordinator is dropped.
 pub(super) async fn run(coordinator: Weak<Coordinator>, wake: Arc<Notify>) {
     loop {
-        let Some((began, at)) = coordinator.upgrade().map(|this| (this.began, this.recovery.lock().wake_at())) else {
+        let Some((started_at, wake_time)) =
+            coordinator.upgrade().map(|this| (this.started_at, this.recovery.lock().wake_at()))
+        else {
             return;
         };
-        let due = async {
-            match at {
-                Some(at) => tokio::time::sleep_until(began + std::time::Duration::from_millis(at.0)).await,
+        let timer = async {
+            match wake_time {
+                Some(wake_time) => {
+                    tokio::time::sleep_until(started_at + std::time::Duration::from_millis(wake_time.0)).await
+                }
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            () = due => {}
+            () = timer => {}
             () = wake.notified() => continue,
         }
         let Some(this) = coordinator.upgrade() else { return };
@@ -46,7 +50,7 @@ impl Coordinator {
         for effect in effects {
             match effect {
                 Effect::List { participant, round } => match self.site(participant) {
-                    Some(site) => drop(tokio::spawn(list(Arc::downgrade(self), site, round))),
+                    Some(site) => drop(tokio::spawn(list_prepared(Arc::downgrade(self), site, round))),
                     None => self.recover(Input::ListFailed { participant, round }),
                 },
                 Effect::Commit(gid) => self.finish(gid, true),
@@ -78,11 +82,11 @@ impl Coordinator {
     }
 }
 
-async fn list(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, round: u64) {
+async fn list_prepared(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, round: u64) {
     let participant = site.participant();
-    let listed = site.in_doubt().await;
+    let result = site.in_doubt().await;
     let Some(this) = coordinator.upgrade() else { return };
-    let names = match listed {
+    let names = match result {
         Ok(names) if this.resolves_in_doubt => names,
         // Leave in-doubt transactions to other nodes. Their changes remain invisible.
         Ok(_) => vec![],
@@ -100,17 +104,17 @@ async fn list(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, round: u64) {
 }
 
 async fn finish(coordinator: Weak<Coordinator>, site: Arc<dyn Site>, gid: Gid, commit: bool) {
-    let finished = match prepared_name(gid) {
+    let result = match prepared_name(gid) {
         Ok(name) => site.finish(&name, commit).await,
         Err(error) => Err(error),
     };
     let Some(this) = coordinator.upgrade() else { return };
-    match finished {
-        Ok(found) => {
-            tracing::info!(%gid, commit, ?found, "resolved a prepared transaction");
+    match result {
+        Ok(outcome) => {
+            tracing::info!(%gid, commit, found = ?outcome, "resolved a prepared transaction");
             // A commit is added to the history when its decision record is deleted. Transactions of this incarnation
             // are added by their own commit driver.
-            if !commit && found == FinishOutcome::Now && gid.transaction.coordinator != this.me {
+            if !commit && outcome == FinishOutcome::Resolved && gid.transaction.coordinator != this.me {
                 let reason = "no decision was recorded before a restart";
                 this.record_resolved_branches(gid.transaction, vec![gid.participant], false, reason);
             }

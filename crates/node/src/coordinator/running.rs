@@ -21,7 +21,7 @@ pub(super) struct RunningCommit {
     pub(super) number: u64,
     pub(super) participants: Vec<ParticipantId>,
     /// Start time of the commit, in microseconds since the Unix epoch.
-    pub(super) began: i64,
+    pub(super) started_at: i64,
     pub(super) state: TransactionState,
     /// Participants that have not applied the decision yet.
     pub(super) pending: BTreeSet<ParticipantId>,
@@ -31,11 +31,13 @@ pub(super) struct RunningCommit {
 
 impl Coordinator {
     /// Allocates a transaction ID and registers the transaction as active.
-    pub(super) fn activate(&self, number: u64, participants: Vec<ParticipantId>) -> TransactionId {
+    pub(super) fn register_commit(&self, number: u64, participants: Vec<ParticipantId>) -> TransactionId {
         let sequence = self.sequence.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let id = TransactionId { cluster: self.cluster, coordinator: self.me, sequence };
-        let (began, state, pending) = (wall_clock(), TransactionState::Preparing, BTreeSet::new());
-        self.active.lock().insert(id, RunningCommit { number, participants, began, state, pending, timestamp: None });
+        let (started_at, state, pending) = (wall_clock(), TransactionState::Preparing, BTreeSet::new());
+        self.active
+            .lock()
+            .insert(id, RunningCommit { number, participants, started_at, state, pending, timestamp: None });
         id
     }
 
@@ -68,17 +70,17 @@ impl Coordinator {
 
     /// Adds the outcome of an active transaction to the history.
     pub(super) fn record_outcome(&self, id: TransactionId, committed: bool, reason: Option<String>) {
-        let (participants, began, timestamp) = match self.active.lock().get(&id) {
-            Some(running) => (running.participants.clone(), Some(running.began), running.timestamp),
+        let (participants, started_at, timestamp) = match self.active.lock().get(&id) {
+            Some(running) => (running.participants.clone(), Some(running.started_at), running.timestamp),
             None => return,
         };
-        let (ended, timestamp) = (wall_clock(), timestamp.filter(|_| committed));
+        let (ended_at, timestamp) = (wall_clock(), timestamp.filter(|_| committed));
         self.log_cleaner.add_to_history(Entry {
             transaction: id,
             committed,
             participants,
-            began,
-            ended,
+            started_at,
+            ended_at,
             reason,
             timestamp,
         });
@@ -90,8 +92,8 @@ impl Coordinator {
             transaction: decision.transaction,
             committed: true,
             participants: decision.prepared.clone(),
-            began: None,
-            ended: wall_clock(),
+            started_at: None,
+            ended_at: wall_clock(),
             reason: Some("finished after a restart".into()),
             timestamp: decision.timestamp,
         });
@@ -109,8 +111,8 @@ impl Coordinator {
             transaction,
             committed: commit,
             participants,
-            began: None,
-            ended: wall_clock(),
+            started_at: None,
+            ended_at: wall_clock(),
             reason: Some(reason.to_owned()),
             timestamp: None,
         });
@@ -137,7 +139,7 @@ impl Coordinator {
             state: running.state,
             participants: self.names_of(&running.participants),
             pending: self.names_of(&running.pending),
-            began: Some(running.began),
+            started_at: Some(running.started_at),
             isolation: None,
             has_writes: true,
         };
@@ -149,7 +151,7 @@ impl Coordinator {
             state: TransactionState::Committed,
             participants: self.names_of(&decision.prepared),
             pending: self.names_of(&decision.prepared),
-            began: None,
+            started_at: None,
             isolation: None,
             has_writes: true,
         }));
@@ -162,8 +164,8 @@ impl Coordinator {
             name: entry.transaction.to_string(),
             committed: entry.committed,
             participants: self.names_of(&entry.participants),
-            began: entry.began,
-            ended: entry.ended,
+            started_at: entry.started_at,
+            ended_at: entry.ended_at,
             reason: entry.reason,
             timestamp: entry.timestamp,
         };
@@ -172,8 +174,8 @@ impl Coordinator {
 
     /// Returns the names and commit timestamps of recent distributed transactions.
     pub(crate) fn commit_timestamps(&self) -> Vec<(String, Timestamp)> {
-        let stamp = |entry: Entry| Some((entry.transaction.to_string(), entry.timestamp?));
-        self.log_cleaner.history().into_iter().filter_map(stamp).collect()
+        let name_and_timestamp = |entry: Entry| Some((entry.transaction.to_string(), entry.timestamp?));
+        self.log_cleaner.history().into_iter().filter_map(name_and_timestamp).collect()
     }
 
     /// Returns one site for each participant that prepares branches.
@@ -224,14 +226,14 @@ impl Coordinator {
     }
 
     fn owner(&self, transaction: TransactionId) -> &'static str {
-        let by = transaction.coordinator;
+        let coordinator = transaction.coordinator;
         if transaction.cluster != self.cluster {
             "another cluster"
-        } else if by.node != self.me.node {
+        } else if coordinator.node != self.me.node {
             "another node"
-        } else if by.run == self.me.run {
+        } else if coordinator.number == self.me.number {
             "this run"
-        } else if by.run < self.me.run {
+        } else if coordinator.number < self.me.number {
             "an earlier run"
         } else {
             "a later run"
@@ -260,51 +262,51 @@ impl Coordinator {
             Error::new(ErrorKind::InvalidParameterValue, format!("invalid transaction name {name:?}"))
                 .hint("Run SELECT transaction_name FROM atoll.in_doubt to list the valid names.")
         })?;
-        let runs_elsewhere =
+        let runs_on_peer =
             self.term.as_ref().is_some_and(|term| term.includes(id.coordinator) && id.coordinator != self.me);
-        if runs_elsewhere || self.active.lock().contains_key(&id) {
+        if runs_on_peer || self.active.lock().contains_key(&id) {
             return Err(Error::new(ErrorKind::NotInPrerequisiteState, format!("transaction {id} is being committed"))
                 .hint("Its coordinator is still running and will complete it."));
         }
-        let mut found: Vec<(Arc<dyn Site>, Gid, PreparedBranch)> = vec![];
+        let mut prepared_branches: Vec<(Arc<dyn Site>, Gid, PreparedBranch)> = vec![];
         for site in self.preparing_sites() {
             // Search every site, because the name of another cluster's branch may contain a different site's ID.
             for branch in site.prepared().await? {
                 if let Ok(gid) = branch.name.as_str().parse::<Gid>()
                     && gid.transaction == id
                 {
-                    found.push((site.clone(), gid, branch));
+                    prepared_branches.push((site.clone(), gid, branch));
                 }
             }
         }
-        if found.is_empty() {
+        if prepared_branches.is_empty() {
             return Err(Error::new(
                 ErrorKind::UndefinedObject,
                 format!("transaction {id} is not prepared at any site"),
             ));
         }
-        for (_, gid, _) in &found {
+        for (_, gid, _) in &prepared_branches {
             self.check_resolution(*gid, commit)?;
         }
-        let mut ended = 0;
+        let mut resolved_count = 0;
         let outcome = async {
-            for (site, gid, branch) in &found {
+            for (site, gid, branch) in &prepared_branches {
                 site.finish(&branch.name, commit).await?;
                 self.recover(Input::Finished(*gid));
-                ended += 1;
+                resolved_count += 1;
             }
             Ok(())
         };
         let outcome: Result<()> = outcome.await;
-        let participants = found.iter().take(ended).map(|(site, ..)| site.participant()).collect();
-        tracing::warn!(transaction = %id, commit, ended, "a transaction was resolved manually");
+        let participants = prepared_branches.iter().take(resolved_count).map(|(site, ..)| site.participant()).collect();
+        tracing::warn!(transaction = %id, commit, ended = resolved_count, "a transaction was resolved manually");
         self.record_resolved_branches(id, participants, commit, "resolved by hand");
-        outcome.map(|()| ended as u64)
+        outcome.map(|()| resolved_count as u64)
     }
 
     /// Returns an error if the requested resolution contradicts the commit decision.
     fn check_resolution(&self, gid: Gid, commit: bool) -> Result<()> {
-        let decided = match self.verdict(gid) {
+        let is_committed = match self.verdict(gid) {
             Some(Verdict::Commit) => true,
             Some(Verdict::Abort) => false,
             Some(Verdict::QueryLedger) => {
@@ -315,10 +317,10 @@ impl Coordinator {
             }
             Some(Verdict::Leave) | None => return Ok(()),
         };
-        if decided == commit {
+        if is_committed == commit {
             return Ok(());
         }
-        let outcome = if decided { "was committed" } else { "has no commit decision and must be rolled back" };
+        let outcome = if is_committed { "was committed" } else { "has no commit decision and must be rolled back" };
         Err(Error::new(ErrorKind::NotInPrerequisiteState, format!("transaction {} {outcome}", gid.transaction))
             .hint("Its branches are resolved automatically as soon as their sites are reachable."))
     }

@@ -10,7 +10,7 @@ use super::driver::{Driver, DriverState};
 use super::entry::{Batch, CommitMarker, Entry};
 use super::member::Member;
 use super::replay::{MemberReplicas, Replay};
-use super::store::Applied;
+use super::store::AppliedPosition;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::site::Branch;
 use atoll_protocol::group::Progress;
@@ -32,7 +32,7 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
     loop {
         let Err(error) = apply_loop(&driver, &member).await;
         if error.kind() == ErrorKind::SiteUnavailable {
-            member.suspected.notify_one();
+            member.probe_requested.notify_one();
         }
         // These errors can occur once if an in-flight transaction of an earlier leader or applier has just committed,
         // so they are reported only if they repeat.
@@ -48,7 +48,7 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
 /// Records why a member cannot apply batches. If its rows conflict with the log and another member has applied those
 /// batches, the member is rebuilt.
 fn record_apply_error(driver: &Driver, state: &mut DriverState, member: &Member, error: Error) {
-    let differs =
+    let has_diverged =
         matches!(error.kind(), ErrorKind::DataCorrupted | ErrorKind::UndefinedTable | ErrorKind::UndefinedColumn);
     if state.member_mut(member.id()).problem.replace(error.clone()).is_none() {
         tracing::warn!(group = driver.name(), member = member.name, %error, "could not apply the log on a member");
@@ -56,7 +56,7 @@ fn record_apply_error(driver: &Driver, state: &mut DriverState, member: &Member,
     let applied = state.members[&member.id()].applied;
     let has_donor =
         state.members_where(Progress::votes).any(|other| other.problem.is_none() && other.applied > applied);
-    if differs && has_donor {
+    if has_diverged && has_donor {
         state.log.mark_diverged(member.id());
     }
 }
@@ -65,20 +65,20 @@ async fn apply_loop(driver: &Driver, member: &Member) -> Result<std::convert::In
     let id = member.id();
     abort_leftover_prepared(driver, member).await?;
     let mut applier = Applier::read(member).await?;
-    let mut reported = Instant::now();
+    let mut last_report = Instant::now();
     driver.update_state(|state| state.member_mut(id).applied = applier.applied.index);
     loop {
-        let Applied { index, checkpoint } = applier.applied;
-        let due = |state: &DriverState| {
+        let AppliedPosition { index, checkpoint } = applier.applied;
+        let last_applicable = |state: &DriverState| {
             Some(state.apply_limit().min(state.log.progress(id)?.matched)).filter(|last| *last > index)
         };
-        let last = timeout(CHECKPOINT_INTERVAL, driver.wait_until(due)).await;
-        if reported.elapsed() >= CHECKPOINT_INTERVAL {
+        let last = timeout(CHECKPOINT_INTERVAL, driver.wait_until(last_applicable)).await;
+        if last_report.elapsed() >= CHECKPOINT_INTERVAL {
             driver.update_state(|state| state.log.record_checkpoint(id, checkpoint));
-            reported = Instant::now();
+            last_report = Instant::now();
         }
         if let Ok(last) = last {
-            let batches = match driver.with_state(|state| state.recent(index + 1, last)) {
+            let batches = match driver.with_state(|state| state.recent_batches(index + 1, last)) {
                 Some(batches) => batches,
                 None => member.store.batches(index + 1, last).await?,
             };
@@ -89,7 +89,7 @@ async fn apply_loop(driver: &Driver, member: &Member) -> Result<std::convert::In
             (member_state.applied, member_state.problem) = (applier.applied.index, None);
         });
         if last.is_ok_and(|last| last == applier.applied.index) {
-            let _ = timeout(ACCUMULATE_DELAY, member.awaited.notified()).await;
+            let _ = timeout(ACCUMULATE_DELAY, member.apply_requested.notified()).await;
         }
     }
 }
@@ -112,71 +112,75 @@ pub(super) async fn abort_leftover_prepared(driver: &Driver, member: &Member) ->
 /// A member's apply state, which is reloaded after any error.
 struct Applier<'a> {
     member: &'a Member,
-    applied: Applied,
-    copies: MemberReplicas,
+    applied: AppliedPosition,
+    replicas: MemberReplicas,
     /// Commit markers present at startup. A member that was rebuilt from a leader inherits some of that leader's
     /// markers.
-    marks: HashSet<CommitMarker>,
+    markers: HashSet<CommitMarker>,
 }
 
 impl<'a> Applier<'a> {
     async fn read(member: &'a Member) -> Result<Self> {
         let (store, branch) = (&member.store, member.store.begin_read_only().await?);
-        let (applied, marks) = (store.applied(&*branch).await?, store.marks(&*branch).await?);
+        let (applied, markers) = (store.applied(&*branch).await?, store.markers(&*branch).await?);
         Ok(Applier {
             member,
             applied,
-            copies: MemberReplicas::read(member, &*branch).await?,
-            marks: marks.into_iter().collect(),
+            replicas: MemberReplicas::read(member, &*branch).await?,
+            markers: markers.into_iter().collect(),
         })
     }
 
     /// Applies a non-empty prefix of `batches` in one transaction.
     async fn apply(&mut self, batches: &[Batch]) -> Result<()> {
-        let (mut entries, mut to, mut defines) = (vec![], self.applied, false);
+        let (mut entries, mut new_applied, mut has_ddl) = (vec![], self.applied, false);
         for batch in batches {
             let header = batch.header()?;
-            if to != self.applied && (defines || header.has_ddl) {
+            if new_applied != self.applied && (has_ddl || header.has_ddl) {
                 break;
             }
             entries.extend(batch.entries()?);
-            (to, defines) = (Applied { index: batch.index, checkpoint: header.checkpoint }, header.has_ddl);
+            (new_applied, has_ddl) =
+                (AppliedPosition { index: batch.index, checkpoint: header.checkpoint }, header.has_ddl);
         }
         let (member, branch) = (self.member, self.member.store.begin().await?);
-        member.store.advance(&*branch, self.applied, to).await?;
-        let already_applied = self.take_applied_marks(&*branch, &entries).await?;
-        let mut replay = Replay::new(member, &*branch, &mut self.copies);
+        member.store.advance_applied(&*branch, self.applied, new_applied).await?;
+        let already_applied = self.take_applied_markers(&*branch, &entries).await?;
+        let mut replay = Replay::new(member, &*branch, &mut self.replicas);
         for entry in &entries {
-            if let Entry::Commit { mark, ops, .. } = entry
-                && !already_applied.contains(mark)
+            if let Entry::Commit { marker, ops, .. } = entry
+                && !already_applied.contains(marker)
             {
-                replay.ops(ops).await?;
+                replay.replay_ops(ops).await?;
             }
         }
         replay.flush().await?;
         branch.commit().await?;
-        self.applied = to;
-        if defines {
-            self.copies = MemberReplicas::read(member, &*member.store.begin_read_only().await?).await?;
+        self.applied = new_applied;
+        if has_ddl {
+            self.replicas = MemberReplicas::read(member, &*member.store.begin_read_only().await?).await?;
         }
         Ok(())
     }
 
     /// Returns and deletes the markers of the entries that are already applied. Afterwards, the original transactions
     /// of the other entries can no longer commit.
-    async fn take_applied_marks(&self, branch: &dyn Branch, entries: &[Entry]) -> Result<HashSet<CommitMarker>> {
+    async fn take_applied_markers(&self, branch: &dyn Branch, entries: &[Entry]) -> Result<HashSet<CommitMarker>> {
         let store = &self.member.store;
         let candidates = entries.iter().filter_map(|entry| match entry {
-            Entry::Commit { mark, at, .. } if *at == self.member.id() || self.marks.contains(mark) => Some(*mark),
+            Entry::Commit { marker, origin, .. } if *origin == self.member.id() || self.markers.contains(marker) => {
+                Some(*marker)
+            }
             _ => None,
         });
-        let mut marks: Vec<CommitMarker> = candidates.collect();
-        let already_applied: HashSet<CommitMarker> = store.delete_markers(branch, &marks).await?.into_iter().collect();
-        marks.retain(|mark| !already_applied.contains(mark));
-        if !marks.is_empty() {
+        let mut markers: Vec<CommitMarker> = candidates.collect();
+        let already_applied: HashSet<CommitMarker> =
+            store.delete_markers(branch, &markers).await?.into_iter().collect();
+        markers.retain(|marker| !already_applied.contains(marker));
+        if !markers.is_empty() {
             // Writing the markers waits for transactions that are still in flight.
-            store.mark(branch, &marks).await?;
-            store.delete_markers(branch, &marks).await?;
+            store.insert_markers(branch, &markers).await?;
+            store.delete_markers(branch, &markers).await?;
         }
         Ok(already_applied)
     }

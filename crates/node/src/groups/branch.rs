@@ -33,7 +33,7 @@ pub(super) struct GroupBranch {
     /// `None` if the branch reads from a follower.
     leader: Option<Arc<Leader>>,
     options: BranchOptions,
-    /// The branch on the member. It is rolled back when [`BranchRecord::open`] is dropped.
+    /// The branch on the member. It is rolled back when [`BranchRecord::guard`] is dropped.
     branch: Arc<dyn Branch>,
     record: Mutex<BranchRecord>,
     /// Snapshots of all members, taken when they are first compared.
@@ -43,13 +43,13 @@ pub(super) struct GroupBranch {
 #[derive(Default)]
 struct BranchRecord {
     /// `None` once the branch has ended.
-    open: Option<BranchGuard>,
+    guard: Option<BranchGuard>,
     ops: Vec<Op>,
     locks: Vec<Lock>,
     footprint: Footprint,
     bytes: usize,
     /// Number of write calls that have started but not succeeded.
-    unfinished: usize,
+    unfinished_writes: usize,
     savepoints: Vec<Savepoint>,
 }
 
@@ -73,9 +73,9 @@ impl GroupBranch {
     }
 
     async fn open(handle: MemberHandle, leader: Option<Arc<Leader>>, options: BranchOptions) -> Result<GroupBranch> {
-        let open = handle.begin(BranchOptions { read_consistency: ReadConsistency::Cluster, ..options }).await?;
+        let guard = handle.begin(BranchOptions { read_consistency: ReadConsistency::Cluster, ..options }).await?;
         let (branch, record) =
-            (open.shared(), Mutex::new(BranchRecord { open: Some(open), ..BranchRecord::default() }));
+            (guard.clone_branch(), Mutex::new(BranchRecord { guard: Some(guard), ..BranchRecord::default() }));
         Ok(GroupBranch { handle, leader, options, branch, record, snapshots: OnceCell::new() })
     }
 
@@ -83,15 +83,15 @@ impl GroupBranch {
     pub(super) async fn purge(leader: Arc<Leader>, fragment: FragmentId) -> Result<()> {
         let this = Self::open(leader.handle.clone(), Some(leader), BranchOptions::default()).await?;
         let member = &this.handle.member;
-        if this.handle.call(member.store.define(&*this.branch, fragment, None)).await? {
-            this.alter(fragment, Op::Purge(fragment), member.site.purge(fragment)).await?;
+        if this.handle.call(member.store.set_definition(&*this.branch, fragment, None)).await? {
+            this.write_whole_fragment(fragment, Op::Purge(fragment), member.site.purge(fragment)).await?;
             this.commit().await?;
         }
         Ok(())
     }
 
-    fn member_replica(&self, at: &Replica) -> Replica {
-        self.handle.member.replica(at)
+    fn member_replica(&self, replica: &Replica) -> Replica {
+        self.handle.member.replica(replica)
     }
 
     fn leader(&self) -> Result<&Arc<Leader>> {
@@ -110,27 +110,33 @@ impl GroupBranch {
         {
             let mut record = self.record.lock();
             record.ops.push(op);
-            record.unfinished += 1;
+            record.unfinished_writes += 1;
             record.bytes += bytes;
             if record.bytes > MAX_WRITE_BYTES {
-                let (most, group) = (MAX_WRITE_BYTES >> 20, self.handle.driver.name());
-                let message = format!("a transaction cannot write more than {most} MiB to replica group \"{group}\"");
+                let (limit_mib, group) = (MAX_WRITE_BYTES >> 20, self.handle.driver.name());
+                let message =
+                    format!("a transaction cannot write more than {limit_mib} MiB to replica group \"{group}\"");
                 return Err(Error::new(ErrorKind::ProgramLimit, message)
                     .hint("Split the work into several transactions, as atoll load does."));
             }
         }
         self.handle.call(call).await?;
         let mut record = self.record.lock();
-        record.unfinished = record.unfinished.saturating_sub(1);
+        record.unfinished_writes = record.unfinished_writes.saturating_sub(1);
         Ok(())
     }
 
     /// Records and performs an operation on a whole fragment. First waits for in-flight commits, because a commit whose
     /// client has timed out no longer holds a table lock.
-    async fn alter(&self, fragment: FragmentId, op: Op, call: impl Future<Output = Result<()>>) -> Result<()> {
-        let mut whole = Footprint::default();
-        whole.add_fragment(fragment, LockMode::Exclusive);
-        drop(self.leader()?.wait_for_conflicts(whole, self.options).await?);
+    async fn write_whole_fragment(
+        &self,
+        fragment: FragmentId,
+        op: Op,
+        call: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let mut footprint = Footprint::default();
+        footprint.add_fragment(fragment, LockMode::Exclusive);
+        drop(self.leader()?.wait_for_conflicts(footprint, self.options).await?);
         self.record.lock().footprint.add_fragment(fragment, LockMode::Exclusive);
         self.write(op, 0, call).await
     }
@@ -146,16 +152,17 @@ impl GroupBranch {
 
     /// Ends the branch and returns its recorded work.
     fn end(&self) -> Result<(BranchGuard, TransactionWork)> {
-        let BranchRecord { open, ops, locks, footprint, unfinished, .. } = std::mem::take(&mut *self.record.lock());
-        let open = open.ok_or_else(|| Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"))?;
+        let BranchRecord { guard, ops, locks, footprint, unfinished_writes, .. } =
+            std::mem::take(&mut *self.record.lock());
+        let guard = guard.ok_or_else(|| Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"))?;
         self.handle.check(Ok(()))?;
-        if unfinished > 0 {
+        if unfinished_writes > 0 {
             return Err(Error::new(
                 ErrorKind::InFailedTransaction,
                 "the transaction was rolled back because one of its writes failed",
             ));
         }
-        Ok((open, TransactionWork { ops: Arc::new(ops), locks, footprint }))
+        Ok((guard, TransactionWork { ops: Arc::new(ops), locks, footprint }))
     }
 }
 
@@ -173,110 +180,130 @@ impl Branch for GroupBranch {
         self.handle.call(self.branch.take_snapshot()).await
     }
 
-    async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
-        self.handle.call(self.branch.get(&self.member_replica(at), key)).await
+    async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        self.handle.call(self.branch.get(&self.member_replica(replica), key)).await
     }
 
-    fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        self.guard_stream(self.branch.scan(&self.member_replica(at), request))
+    fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
+        self.guard_stream(self.branch.scan(&self.member_replica(replica), request))
     }
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
-        self.guard_stream(self.branch.query(query.map_replicas(|at| Ok::<_, Error>(self.member_replica(&at)))?))
+        self.guard_stream(
+            self.branch.query(query.map_replicas(|replica| Ok::<_, Error>(self.member_replica(&replica)))?),
+        )
     }
 
-    async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>> {
+    async fn lock(
+        &self,
+        replica: &Replica,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>> {
         self.leader()?;
-        let rows = self.handle.call(self.branch.lock(&self.member_replica(at), keys, mode, wait)).await?;
-        let held = keys.iter().zip(&rows).filter(|(_, row)| row.locked && row.row.is_some());
-        let held: Vec<Vec<Value>> = held.map(|(key, _)| key.clone()).collect();
+        let rows = self.handle.call(self.branch.lock(&self.member_replica(replica), keys, mode, wait)).await?;
+        let locked_keys = keys.iter().zip(&rows).filter(|(_, row)| row.locked && row.row.is_some());
+        let locked_keys: Vec<Vec<Value>> = locked_keys.map(|(key, _)| key.clone()).collect();
         let mut record = self.record.lock();
-        held.iter().for_each(|key| record.footprint.add(&at.table, None, key, mode));
-        if !held.is_empty() {
-            record.footprint.add_fragment(at.fragment, LockMode::Shared);
-            record.locks.push(Lock::Rows(at.fragment, held, mode));
+        locked_keys.iter().for_each(|key| record.footprint.add(&replica.table, None, key, mode));
+        if !locked_keys.is_empty() {
+            record.footprint.add_fragment(replica.fragment, LockMode::Shared);
+            record.locks.push(Lock::Rows(replica.fragment, locked_keys, mode));
         }
         Ok(rows)
     }
 
     async fn find_unique(
         &self,
-        at: &Replica,
+        replica: &Replica,
         index: Option<IndexId>,
         values: &[Value],
         mode: LockMode,
     ) -> Result<Option<Row>> {
         self.leader()?;
-        let row = self.handle.call(self.branch.find_unique(&self.member_replica(at), index, values, mode)).await?;
+        let row = self.handle.call(self.branch.find_unique(&self.member_replica(replica), index, values, mode)).await?;
         if !values.iter().any(Value::is_null) {
             let mut record = self.record.lock();
-            record.footprint.add_fragment(at.fragment, LockMode::Shared);
-            record.footprint.add(&at.table, index, values, mode);
-            row.iter().for_each(|row| record.footprint.add(&at.table, None, &at.table.key_of(row), mode));
-            record.locks.push(Lock::Value(at.fragment, index, values.to_vec(), mode));
+            record.footprint.add_fragment(replica.fragment, LockMode::Shared);
+            record.footprint.add(&replica.table, index, values, mode);
+            row.iter().for_each(|row| record.footprint.add(&replica.table, None, &replica.table.key_of(row), mode));
+            record.locks.push(Lock::Value(replica.fragment, index, values.to_vec(), mode));
         }
         Ok(row)
     }
 
-    async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()> {
+    async fn apply(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
         if changes.is_empty() {
             return Ok(());
         }
-        row_limit::check(&self.handle, &at.table, &changes).await?;
+        row_limit::check(&self.handle, &replica.table, &changes).await?;
         {
             let footprint = &mut self.record.lock().footprint;
-            footprint.add_fragment(at.fragment, LockMode::Shared);
-            footprint.add_changes(&at.table, &changes);
+            footprint.add_fragment(replica.fragment, LockMode::Shared);
+            footprint.add_changes(&replica.table, &changes);
         }
-        let images = Image::of(&at.table, &changes);
+        let images = Image::from_changes(&replica.table, &changes);
         let bytes = images.iter().map(Image::size).sum();
-        self.write(Op::Write(at.fragment, images), bytes, self.branch.apply(&self.member_replica(at), changes)).await
-    }
-
-    async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()> {
-        self.alter(
-            at.fragment,
-            Op::BuildIndex(at.fragment, index),
-            self.branch.build_index(&self.member_replica(at), index),
+        self.write(
+            Op::Write(replica.fragment, images),
+            bytes,
+            self.branch.apply(&self.member_replica(replica), changes),
         )
         .await
     }
 
-    async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
-        let (member, fragment, table) = (&self.handle.member, at.fragment, encode_table(&at.table)?);
-        if before.is_none() && at.table.fragments.iter().any(|f| f.id == fragment && f.adopted.contains_key(&at.site)) {
-            check::check_adoption(&self.handle.driver, at).await?;
+    async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
+        self.write_whole_fragment(
+            replica.fragment,
+            Op::BuildIndex(replica.fragment, index),
+            self.branch.build_index(&self.member_replica(replica), index),
+        )
+        .await
+    }
+
+    async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
+        let (member, fragment, table) = (&self.handle.member, replica.fragment, encode_table(&replica.table)?);
+        if before.is_none()
+            && replica.table.fragments.iter().any(|f| f.id == fragment && f.adopted.contains_key(&replica.site))
+        {
+            check::check_adoption(&self.handle.driver, replica).await?;
         }
         let op = Op::Define { fragment, table: table.clone(), is_new: before.is_none() };
-        let defining = async {
+        let define_on_member = async {
             self.branch
-                .define(&self.member_replica(at), before.map(|before| member.translate(before)).as_ref())
+                .define(&self.member_replica(replica), before.map(|before| member.translate(before)).as_ref())
                 .await?;
-            member.store.define(&*self.branch, fragment, Some(&table)).await.map(drop)
+            member.store.set_definition(&*self.branch, fragment, Some(&table)).await.map(drop)
         };
-        self.alter(fragment, op, defining).await
+        self.write_whole_fragment(fragment, op, define_on_member).await
     }
 
-    async fn misplaced(&self, at: &Replica) -> Result<PlacementCheck> {
-        self.handle.call(self.branch.misplaced(&self.member_replica(at))).await
+    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
+        self.handle.call(self.branch.misplaced(&self.member_replica(replica))).await
     }
 
-    async fn native_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        self.handle.call(self.branch.native_digest(&self.member_replica(at), range)).await
+    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        self.handle.call(self.branch.native_digest(&self.member_replica(replica), range)).await
     }
 
     /// Returns the leader's schema drift, plus that of the other members and any differences between the members' rows.
-    async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
-        let mut drift = self.handle.call(self.branch.drift(&self.member_replica(at))).await?;
+    async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
+        let mut drift = self.handle.call(self.branch.drift(&self.member_replica(replica))).await?;
         if drift.iter().all(|drift| drift.readable) {
             let snapshots = self.snapshots.get_or_init(|| MemberSnapshots::take(&self.handle)).await;
-            drift.extend(snapshots.differences(at).await);
+            drift.extend(snapshots.differences(replica).await);
         }
         Ok(drift)
     }
 
-    async fn clear(&self, at: &Replica) -> Result<()> {
-        self.alter(at.fragment, Op::Clear(at.fragment), self.branch.clear(&self.member_replica(at))).await
+    async fn clear(&self, replica: &Replica) -> Result<()> {
+        self.write_whole_fragment(
+            replica.fragment,
+            Op::Clear(replica.fragment),
+            self.branch.clear(&self.member_replica(replica)),
+        )
+        .await
     }
 
     fn meta(&self) -> Option<&dyn Meta> {
@@ -316,7 +343,7 @@ impl Branch for GroupBranch {
         record.ops.truncate(ops);
         record.locks.truncate(locks);
         record.footprint.truncate(footprint);
-        (record.bytes, record.unfinished) = (bytes, 0);
+        (record.bytes, record.unfinished_writes) = (bytes, 0);
     }
 
     fn has_writes(&self) -> bool {
@@ -337,16 +364,16 @@ impl Branch for GroupBranch {
             self.rollback();
             return Ok(self.snapshot());
         }
-        let (open, work) = self.end()?;
+        let (guard, work) = self.end()?;
         if work.ops.is_empty() {
-            return self.handle.call(open.commit()).await;
+            return self.handle.call(guard.commit()).await;
         }
-        self.leader()?.clone().commit(open, work, self.options).await
+        self.leader()?.clone().commit(guard, work, self.options).await
     }
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
-        let (open, work) = self.end()?;
-        self.leader()?.clone().prepare(name.clone(), open, work, self.options).await
+        let (guard, work) = self.end()?;
+        self.leader()?.clone().prepare(name.clone(), guard, work, self.options).await
     }
 
     fn rollback(&self) {

@@ -5,7 +5,7 @@
 use super::driver::{Driver, DriverState};
 use super::leader::MemberHandle;
 use super::member::Member;
-use super::rebuild::snapshot;
+use super::rebuild::open_snapshot;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{Branch, Drift, KeyRange, Replica};
@@ -30,16 +30,17 @@ pub(crate) fn is_uncompared(finding: &Finding, member: &str) -> bool {
 }
 
 /// Checks that a table to be adopted exists on all members with the same rows.
-pub(super) async fn check_adoption(driver: &Driver, at: &Replica) -> Result<()> {
-    let members = driver
-        .with_state(|state| driver.setup.ordered_members(state).iter().map(|k| k.member.clone()).collect::<Vec<_>>());
+pub(super) async fn check_adoption(driver: &Driver, replica: &Replica) -> Result<()> {
+    let members = driver.with_state(|state| {
+        driver.setup.ordered_members(state).iter().map(|member_state| member_state.member.clone()).collect::<Vec<_>>()
+    });
     let committed = driver.with_state(|state| state.log.committed());
     let digest = async |member: &Arc<Member>| {
         let digest = async {
             // The group may have managed this table until recently, so wait for pending entries.
             wait_for_catch_up(driver, member, committed, CATCH_UP_TIMEOUT).await?;
-            let copy = member.replica(at);
-            member.inspect(&copy).await?.digest(&copy, &KeyRange::ALL).await
+            let member_replica = member.replica(replica);
+            member.check_adopted_table(&member_replica).await?.digest(&member_replica, &KeyRange::ALL).await
         };
         digest.await.map_err(|error| member.annotate_error(&error))
     };
@@ -50,7 +51,7 @@ pub(super) async fn check_adoption(driver: &Driver, at: &Replica) -> Result<()> 
         ErrorKind::NotInPrerequisiteState,
         format!(
             "the table to be adopted as \"{}\" has different rows on members \"{second}\" and \"{first}\"",
-            at.table.name
+            replica.table.name
         ),
     )
     .detail(format!(
@@ -60,16 +61,16 @@ pub(super) async fn check_adoption(driver: &Driver, at: &Replica) -> Result<()> 
     .hint("Stop all writes to the table, and copy it from one member to the others."))
 }
 
-async fn wait_for_catch_up(driver: &Driver, member: &Member, index: Index, within: Duration) -> Result<()> {
+async fn wait_for_catch_up(driver: &Driver, member: &Member, index: Index, limit: Duration) -> Result<()> {
     let timed_out = |_| Err(Error::new(ErrorKind::SiteUnavailable, "the member has not caught up with the log"));
-    timeout(within, driver.wait_for_apply(member.id(), index)).await.unwrap_or_else(timed_out)
+    timeout(limit, driver.wait_for_apply(member.id(), index)).await.unwrap_or_else(timed_out)
 }
 
 /// Snapshots of all members at the same log index, with the leader first.
-pub(super) struct MemberSnapshots(Vec<Snapshot>);
+pub(super) struct MemberSnapshots(Vec<MemberSnapshot>);
 
 /// A member and its snapshot, or the error that prevented the snapshot.
-type Snapshot = (Arc<Member>, Result<Arc<dyn Branch>>);
+type MemberSnapshot = (Arc<Member>, Result<Arc<dyn Branch>>);
 
 /// Pauses the creation of batches until it is dropped.
 struct CommitPause<'a>(&'a Driver);
@@ -84,21 +85,24 @@ impl MemberSnapshots {
     /// Waits for the members to catch up, and then briefly pauses commits to take the snapshots.
     pub(super) async fn take(handle: &MemberHandle) -> MemberSnapshots {
         let driver = &*handle.driver;
-        let listed = |state: &DriverState| {
-            (driver.setup.ordered_members(state).iter().map(|k| k.member.clone()).collect(), state.log.committed())
+        let members_and_commit_index = |state: &DriverState| {
+            (
+                driver.setup.ordered_members(state).iter().map(|member_state| member_state.member.clone()).collect(),
+                state.log.committed(),
+            )
         };
-        let (mut members, committed): (Vec<Arc<Member>>, _) = driver.with_state(listed);
+        let (mut members, committed): (Vec<Arc<Member>>, _) = driver.with_state(members_and_commit_index);
         members.sort_by_key(|member| member.id() != handle.member.id());
         let caught_up_result =
             join_all(members.iter().map(|member| wait_for_catch_up(driver, member, committed, CATCH_UP_TIMEOUT))).await;
-        let (last, _hold) = driver.update_state(|state| {
+        let (last, _pause) = driver.update_state(|state| {
             state.pauses += 1;
             (state.log.last(), CommitPause(driver))
         });
         let take = async |(member, caught_up_result): (&Arc<Member>, Result<()>)| {
             caught_up_result?;
             wait_for_catch_up(driver, member, last, PAUSED_CATCH_UP_TIMEOUT).await?;
-            timeout(PAUSED_CATCH_UP_TIMEOUT, snapshot(member))
+            timeout(PAUSED_CATCH_UP_TIMEOUT, open_snapshot(member))
                 .await
                 .unwrap_or_else(|_| Err(super::probe::no_response_error(PAUSED_CATCH_UP_TIMEOUT)))
         };
@@ -108,25 +112,28 @@ impl MemberSnapshots {
 
     /// Returns a finding for each member whose replica cannot be read or differs from the most common content among the
     /// members.
-    pub(super) async fn differences(&self, at: &Replica) -> Vec<Drift> {
-        let digest = async |(member, snapshot): &Snapshot| {
-            let (copy, branch) = (member.replica(at), snapshot.clone()?);
-            let (before, drift) = (branch.savepoint(), branch.drift(&copy).await?);
+    pub(super) async fn differences(&self, replica: &Replica) -> Vec<Drift> {
+        let digest = async |(member, snapshot): &MemberSnapshot| {
+            let (member_replica, branch) = (member.replica(replica), snapshot.clone()?);
+            let (savepoint, drift) = (branch.savepoint(), branch.drift(&member_replica).await?);
             if let Some(Drift { object, detail, .. }) = drift.first() {
                 return Err(Error::new(ErrorKind::DatatypeMismatch, format!("{object}: {detail}")));
             }
-            branch.digest(&copy, &KeyRange::ALL).await.inspect_err(|_| branch.rollback_to(before))
+            branch.digest(&member_replica, &KeyRange::ALL).await.inspect_err(|_| branch.rollback_to(savepoint))
         };
         let digests: Vec<Result<Digest>> = join_all(self.0.iter().map(digest)).await;
         let readable =
             || self.0.iter().zip(&digests).filter_map(|((member, _), digest)| Some((member, *digest.as_ref().ok()?)));
         let count_equal = |digest: Digest| readable().filter(|(_, other)| *other == digest).count();
         let most_common = readable().min_by_key(|(_, digest)| std::cmp::Reverse(count_equal(*digest)));
-        let difference = |((member, _), digest): (&Snapshot, &Result<Digest>)| {
+        let difference = |((member, _), digest): (&MemberSnapshot, &Result<Digest>)| {
             let detail = match (digest, most_common) {
                 (Err(error), _) => format!("{NOT_COMPARED}: {}", error.message()),
-                (Ok(own), Some((other, expected))) if *own != expected => {
-                    format!("its {} rows differ from the {} rows of member \"{}\"", own.rows, expected.rows, other.name)
+                (Ok(actual), Some((other, expected))) if *actual != expected => {
+                    format!(
+                        "its {} rows differ from the {} rows of member \"{}\"",
+                        actual.rows, expected.rows, other.name
+                    )
                 }
                 (Ok(_), _) => return None,
             };

@@ -38,10 +38,10 @@ pub(super) struct StagedCommit {
     handle: MemberHandle,
     branch: BranchGuard,
     work: Arc<TransactionWork>,
-    mark: CommitMarker,
+    marker: CommitMarker,
     /// The name under which the transaction may be prepared on the member.
-    name: Option<PreparedName>,
-    _flight: InFlightGuard,
+    prepared_name: Option<PreparedName>,
+    _in_flight: InFlightGuard,
 }
 
 impl Leader {
@@ -53,9 +53,9 @@ impl Leader {
         options: BranchOptions,
     ) -> Result<Timestamp> {
         let mut staged = self.stage(branch, Arc::new(work), options).await?;
-        let committed =
+        let result =
             timeout(QUORUM_TIMEOUT + COMMIT_TIMEOUT, run_to_completion(async move { staged.commit(None).await })).await;
-        committed.unwrap_or_else(|_| Err(self.handle.driver.unknown_outcome("too few members responded")))
+        result.unwrap_or_else(|_| Err(self.handle.driver.unknown_outcome("too few members responded")))
     }
 
     /// Runs the first phase of a two-phase commit.
@@ -67,14 +67,14 @@ impl Leader {
         options: BranchOptions,
     ) -> Result<()> {
         let slot = PreparedSlot::default();
-        let mut held = slot.clone().lock_owned().await;
+        let mut slot_guard = slot.clone().lock_owned().await;
         // From here on the transaction is listed as prepared, and a call to finish it waits for the slot.
         self.prepared.lock().insert(name.clone(), slot);
         run_to_completion(async move {
             let prepared = async {
                 let staged = self.stage(branch, Arc::new(work), options).await?;
                 self.handle.log(Entry::Prepare(name.clone(), staged.work.clone())).await?;
-                *held = Some(staged);
+                *slot_guard = Some(staged);
                 Ok(())
             };
             let prepared = prepared.await;
@@ -93,24 +93,24 @@ impl Leader {
     pub(super) async fn finish(self: Arc<Self>, name: PreparedName, commit: bool) -> Result<FinishOutcome> {
         let slot = self.prepared.lock().get(&name).cloned();
         let driver = self.handle.driver.clone();
-        let finishing = async {
-            let mut held = slot.unwrap_or_default().lock_owned().await;
+        let finish = async {
+            let mut slot_guard = slot.unwrap_or_default().lock_owned().await;
             run_to_completion(async move {
-                let Some(staged) = held.as_mut() else { return self.handle.check(Ok(FinishOutcome::Missing)) };
+                let Some(staged) = slot_guard.as_mut() else { return self.handle.check(Ok(FinishOutcome::Missing)) };
                 if commit {
                     staged.commit(Some(name.clone())).await?;
                 } else {
                     self.handle.log(Entry::Abort(name.clone())).await?;
                 }
-                *held = None;
+                *slot_guard = None;
                 self.prepared.lock().remove(&name);
                 // Wake serializable transactions that may be waiting for this one.
                 self.handle.driver.update_state(|_| ());
-                Ok(FinishOutcome::Now)
+                Ok(FinishOutcome::Resolved)
             })
             .await
         };
-        timeout(QUORUM_TIMEOUT + COMMIT_TIMEOUT, finishing)
+        timeout(QUORUM_TIMEOUT + COMMIT_TIMEOUT, finish)
             .await
             .unwrap_or_else(|_| Err(driver.unavailable("too few members responded")))
     }
@@ -122,19 +122,19 @@ impl Leader {
         work: Arc<TransactionWork>,
         options: BranchOptions,
     ) -> Result<StagedCommit> {
-        let (handle, mark) = (self.handle.clone(), self.handle.driver.next_mark());
-        let flight = self.wait_for_conflicts(work.footprint.clone(), options).await?;
-        handle.call(handle.member.store.mark(&*branch, &[mark])).await?;
-        let mut staged = StagedCommit { handle, branch, work, mark, name: None, _flight: flight };
+        let (handle, marker) = (self.handle.clone(), self.handle.driver.next_marker());
+        let in_flight = self.wait_for_conflicts(work.footprint.clone(), options).await?;
+        handle.call(handle.member.store.insert_markers(&*branch, &[marker])).await?;
+        let mut staged = StagedCommit { handle, branch, work, marker, prepared_name: None, _in_flight: in_flight };
         if options.isolation == Isolation::Serializable {
             let name = PreparedName::new(format!(
                 "{}{}_{}",
                 staged.handle.member.prepared_name_prefix(),
-                mark.epoch,
-                mark.number
+                marker.epoch,
+                marker.number
             ))?;
-            let name = &*staged.name.insert(name);
-            staged.handle.claim(name, true);
+            let name = &*staged.prepared_name.insert(name);
+            staged.handle.set_prepared_name_in_use(name, true);
             staged.handle.call(staged.branch.prepare(name)).await?;
         }
         Ok(staged)
@@ -182,23 +182,23 @@ impl MemberHandle {
 
 impl StagedCommit {
     async fn commit(&mut self, resolves: Option<PreparedName>) -> Result<Timestamp> {
-        let StagedCommit { handle, branch, work, mark, name, .. } = self;
+        let StagedCommit { handle, branch, work, marker, prepared_name, .. } = self;
         handle.admit().await?;
-        let entry = Entry::Commit { mark: *mark, at: handle.member.id(), ops: work.ops.clone(), resolves };
+        let entry = Entry::Commit { marker: *marker, origin: handle.member.id(), ops: work.ops.clone(), resolves };
         let _logged = handle.driver.log(&handle.ended, Some(entry)).await?;
         let now = || Timestamp(wall_clock().cast_unsigned());
         let local_commit = async {
-            let Some(name) = name else { return branch.commit().await };
-            match handle.member.site.finish(name, true).await? {
-                FinishOutcome::Now => Ok(now()),
-                FinishOutcome::Missing => {
-                    Err(Error::internal(format!("prepared transaction {name} was resolved by another session")))
-                }
+            let Some(prepared_name) = prepared_name else { return branch.commit().await };
+            match handle.member.site.finish(prepared_name, true).await? {
+                FinishOutcome::Resolved => Ok(now()),
+                FinishOutcome::Missing => Err(Error::internal(format!(
+                    "prepared transaction {prepared_name} was resolved by another session"
+                ))),
             }
         };
         match handle.ended.run_until_cancelled(local_commit).await {
             Some(Ok(timestamp)) => {
-                name.take().inspect(|name| handle.claim(name, false));
+                prepared_name.take().inspect(|prepared_name| handle.set_prepared_name_in_use(prepared_name, false));
                 return Ok(timestamp);
             }
             Some(Err(error)) => handle.depose(&error),
@@ -210,8 +210,10 @@ impl StagedCommit {
 
 impl Drop for StagedCommit {
     fn drop(&mut self) {
-        let (Some(name), Ok(runtime)) = (self.name.take(), tokio::runtime::Handle::try_current()) else { return };
-        self.handle.claim(&name, false);
+        let (Some(name), Ok(runtime)) = (self.prepared_name.take(), tokio::runtime::Handle::try_current()) else {
+            return;
+        };
+        self.handle.set_prepared_name_in_use(&name, false);
         let site = self.handle.member.site.clone();
         // If this fails, the transaction is cleaned up later as an orphan.
         runtime.spawn(async move { site.finish(&name, false).await });

@@ -28,8 +28,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub(super) async fn wait_until_consistent(group: &SupervisedGroup, leader: &Arc<Leader>, reconcile: bool) {
     let name = leader.handle.driver.name();
     loop {
-        let checked = if reconcile { make_consistent(group, leader).await } else { check(group, &leader.handle).await };
-        let error = match checked {
+        let result = if reconcile {
+            make_consistent(group, leader).await
+        } else {
+            check_not_newer_than_catalog(group, &leader.handle).await
+        };
+        let error = match result {
             Ok(()) => break,
             // The member has probably failed, and another one will become leader.
             Err(error) if error.kind() == ErrorKind::SerializationFailure => None,
@@ -45,13 +49,15 @@ pub(super) async fn wait_until_consistent(group: &SupervisedGroup, leader: &Arc<
 }
 
 /// Fails if the members have definitions that are newer than the catalog.
-async fn check(group: &SupervisedGroup, handle: &MemberHandle) -> Result<()> {
+async fn check_not_newer_than_catalog(group: &SupervisedGroup, handle: &MemberHandle) -> Result<()> {
     let stored = read_definitions(handle).await?;
     let (catalog, definition) = (group.catalog(), &handle.driver.setup.group);
-    let wanted = replicas_at(&catalog, definition.id);
+    let allocated = allocated_replicas(&catalog, definition.id);
     for (fragment, table) in &stored {
-        let table = parse(table)?;
-        if fragment.0 >= catalog.next_id || wanted.get(fragment).is_some_and(|at| is_newer(&table, &at.table)) {
+        let table = parse_table(table)?;
+        if fragment.0 >= catalog.next_id
+            || allocated.get(fragment).is_some_and(|replica| is_newer(&table, &replica.table))
+        {
             let cause = format!(
                 "its members have a newer definition of table \"{}\" than the catalog, which was restored from an \
                  older backup",
@@ -65,41 +71,45 @@ async fn check(group: &SupervisedGroup, handle: &MemberHandle) -> Result<()> {
 }
 
 /// Returns true if a column or an index was added to or dropped from `stored` after the version `in_catalog`.
-fn is_newer(stored: &Table, known: &Table) -> bool {
-    stored.next_column > known.next_column
-        || stored.next_index > known.next_index
-        || known.columns.iter().any(|column| column.id.0 < stored.next_column && stored.position(column.id).is_none())
-        || known.indexes.iter().any(|index| index.id.0 < stored.next_index && stored.index(index.id).is_none())
+fn is_newer(stored: &Table, in_catalog: &Table) -> bool {
+    stored.next_column > in_catalog.next_column
+        || stored.next_index > in_catalog.next_index
+        || in_catalog
+            .columns
+            .iter()
+            .any(|column| column.id.0 < stored.next_column && stored.position(column.id).is_none())
+        || in_catalog.indexes.iter().any(|index| index.id.0 < stored.next_index && stored.index(index.id).is_none())
 }
 
 /// Creates, alters and drops the members' tables until they match the catalog.
 async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Result<()> {
     let (handle, catalog) = (&leader.handle, group.catalog());
     let stored = read_definitions(handle).await?;
-    let wanted = replicas_at(&catalog, handle.driver.setup.group.id);
-    let unknown: Vec<FragmentId> = stored.keys().copied().filter(|fragment| !wanted.contains_key(fragment)).collect();
+    let allocated = allocated_replicas(&catalog, handle.driver.setup.group.id);
+    let unallocated: Vec<FragmentId> =
+        stored.keys().copied().filter(|fragment| !allocated.contains_key(fragment)).collect();
     let mut changed = vec![];
-    for (fragment, at) in wanted {
+    for (fragment, replica) in allocated {
         let before = stored.get(&fragment).map(String::as_str);
-        if before != Some(encode_table(&at.table)?.as_str()) {
-            changed.push((at, before.map(parse).transpose()?));
+        if before != Some(encode_table(&replica.table)?.as_str()) {
+            changed.push((replica, before.map(parse_table).transpose()?));
         }
     }
-    if !unknown.is_empty() || !changed.is_empty() {
+    if !unallocated.is_empty() || !changed.is_empty() {
         // Prepared transactions would hold their locks forever: recovery resolves them only once a leader serves.
         for name in &leader.inherited {
             leader.clone().finish(name.clone(), false).await?;
         }
     }
-    for fragment in unknown {
+    for fragment in unallocated {
         GroupBranch::purge(leader.clone(), fragment).await?;
     }
-    for (at, before) in changed {
+    for (replica, before) in changed {
         let branch = GroupBranch::begin(handle.clone(), Some(leader.clone()), BranchOptions::default()).await?;
-        branch.define(&at, before.as_ref()).await?;
-        for index in &at.table.indexes {
+        branch.define(&replica, before.as_ref()).await?;
+        for index in &replica.table.indexes {
             if before.as_ref().is_some_and(|before| before.index(index.id).is_none()) {
-                branch.build_index(&at, index.id).await?;
+                branch.build_index(&replica, index.id).await?;
             }
         }
         branch.commit().await?;
@@ -113,12 +123,12 @@ async fn read_definitions(handle: &MemberHandle) -> Result<BTreeMap<FragmentId, 
     Ok(handle.call(store.definitions(&*branch)).await?.into_iter().collect())
 }
 
-fn parse(table: &str) -> Result<Table> {
+fn parse_table(table: &str) -> Result<Table> {
     serde_json::from_str(table).map_err(corruption_error)
 }
 
 /// Returns the replicas that the catalog allocates to a group.
-fn replicas_at(catalog: &Catalog, group: SiteId) -> BTreeMap<FragmentId, Replica> {
+fn allocated_replicas(catalog: &Catalog, group: SiteId) -> BTreeMap<FragmentId, Replica> {
     let mut replicas = BTreeMap::new();
     for table in catalog.tables.values() {
         for fragment in table.fragments.iter().chain(table.target_fragments()) {

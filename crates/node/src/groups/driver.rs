@@ -47,7 +47,7 @@ pub(super) struct Driver {
     pub(super) rollbacks: RollbackDetector,
     state: Mutex<DriverState>,
     changed: Notify,
-    marks: AtomicU64,
+    marker_counter: AtomicU64,
 }
 
 /// The driver's mutable state.
@@ -63,15 +63,15 @@ pub(super) struct DriverState {
     /// A member that has committed transactions that are missing from the log.
     pub(super) conflict: Option<SiteId>,
     /// The name of the member that has promised a later epoch to another driver, which fences this driver.
-    pub(super) fenced_at: Option<String>,
+    pub(super) fenced_by: Option<String>,
     queue: VecDeque<Proposal>,
     /// Recent batches, each with the byte offset at which it starts.
-    recent: VecDeque<(u64, Batch)>,
+    recent_batches: VecDeque<(u64, Batch)>,
     /// Total bytes of this epoch's batches.
-    written: u64,
+    written_bytes: u64,
     /// A sample of batch indexes, each with the byte offset at which it ends. Used to bound the log size.
-    milestones: VecDeque<(u64, Index)>,
-    waiting: VecDeque<(Index, oneshot::Sender<Index>)>,
+    size_samples: VecDeque<(u64, Index)>,
+    commit_waiters: VecDeque<(Index, oneshot::Sender<Index>)>,
     /// For each batch, the number of entries that the leader has not finished committing locally.
     pending_on_leader: BTreeMap<Index, usize>,
 }
@@ -105,8 +105,8 @@ pub(super) struct LeaderState {
 pub(super) struct Proposal {
     entry: Option<Entry>,
     bytes: Vec<u8>,
-    defines: bool,
-    committed: oneshot::Sender<Index>,
+    has_ddl: bool,
+    commit_sender: oneshot::Sender<Index>,
 }
 
 /// A committed entry. Members do not apply its batch until this is dropped.
@@ -143,12 +143,12 @@ impl Driver {
             in_doubt: BTreeMap::new(),
             pauses: 0,
             conflict: None,
-            fenced_at: None,
+            fenced_by: None,
             queue: VecDeque::new(),
-            recent: VecDeque::new(),
-            written: 0,
-            milestones: VecDeque::new(),
-            waiting: VecDeque::new(),
+            recent_batches: VecDeque::new(),
+            written_bytes: 0,
+            size_samples: VecDeque::new(),
+            commit_waiters: VecDeque::new(),
             pending_on_leader: BTreeMap::new(),
         });
         Arc::new(Driver {
@@ -159,7 +159,7 @@ impl Driver {
             rollbacks,
             state,
             changed: Notify::new(),
-            marks: AtomicU64::new(0),
+            marker_counter: AtomicU64::new(0),
         })
     }
 
@@ -169,8 +169,8 @@ impl Driver {
     }
 
     /// Calls a function with read access to the state.
-    pub(super) fn with_state<T>(&self, at: impl FnOnce(&DriverState) -> T) -> T {
-        at(&self.state.lock())
+    pub(super) fn with_state<T>(&self, read: impl FnOnce(&DriverState) -> T) -> T {
+        read(&self.state.lock())
     }
 
     /// Modifies the state and wakes all waiters.
@@ -190,8 +190,8 @@ impl Driver {
     pub(super) async fn wait_until<T>(&self, mut find: impl FnMut(&DriverState) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            if let Some(found) = self.with_state(&mut find) {
-                return found;
+            if let Some(value) = self.with_state(&mut find) {
+                return value;
             }
             changed.await;
         }
@@ -207,7 +207,7 @@ impl Driver {
             if member_state.applied >= index {
                 return Some(Ok(()));
             }
-            member_state.member.awaited.notify_one();
+            member_state.member.apply_requested.notify_one();
             member_state.problem.clone().map(Err)
         };
         self.stopped
@@ -222,8 +222,8 @@ impl Driver {
     }
 
     /// Allocates a unique commit marker.
-    pub(super) fn next_mark(&self) -> CommitMarker {
-        CommitMarker { epoch: self.epoch, number: self.marks.fetch_add(1, Ordering::Relaxed) }
+    pub(super) fn next_marker(&self) -> CommitMarker {
+        CommitMarker { epoch: self.epoch, number: self.marker_counter.fetch_add(1, Ordering::Relaxed) }
     }
 
     /// Logs an entry, or an empty barrier if `entry` is `None`, after all earlier proposals. Waits until it is
@@ -234,13 +234,13 @@ impl Driver {
     /// stops.
     pub(super) async fn log(&self, leadership: &CancellationToken, entry: Option<Entry>) -> Result<LoggedEntry<'_>> {
         let bytes = entry.as_ref().map(|entry| entry::encode_into(entry, vec![])).transpose()?.unwrap_or_default();
-        let ((committed, index), defines) = (oneshot::channel(), entry.as_ref().is_some_and(Entry::has_ddl));
+        let ((commit_sender, index), has_ddl) = (oneshot::channel(), entry.as_ref().is_some_and(Entry::has_ddl));
         self.update_state(|state| {
             // Check under the lock, so that the next leader's first batch is ordered after this entry.
             if leadership.is_cancelled() {
                 return Err(self.leader_lost());
             }
-            state.queue.push_back(Proposal { entry, bytes, defines, committed });
+            state.queue.push_back(Proposal { entry, bytes, has_ddl, commit_sender });
             Ok(())
         })?;
         match self.stopped.run_until_cancelled(index).await {
@@ -256,8 +256,8 @@ impl Driver {
     }
 
     /// Returns the error for an unavailable group (08006).
-    pub(super) fn unavailable(&self, why: impl std::fmt::Display) -> Error {
-        unavailable(self.name(), why)
+    pub(super) fn unavailable(&self, reason: impl std::fmt::Display) -> Error {
+        unavailable(self.name(), reason)
     }
 
     /// Returns the error for a leader change (40001). Nothing of the transaction was logged.
@@ -270,8 +270,8 @@ impl Driver {
     }
 
     /// Returns the error for an unknown commit outcome (40003).
-    pub(super) fn unknown_outcome(&self, why: &str) -> Error {
-        let message = format!("the outcome of a commit in replica group \"{}\" is unknown: {why}", self.name());
+    pub(super) fn unknown_outcome(&self, reason: &str) -> Error {
+        let message = format!("the outcome of a commit in replica group \"{}\" is unknown: {reason}", self.name());
         Error::new(ErrorKind::StatementCompletionUnknown, message)
             .hint("Check whether the transaction took effect before retrying it.")
             .indeterminate()
@@ -279,8 +279,8 @@ impl Driver {
 }
 
 /// Returns the error for an unavailable group (08006).
-pub(super) fn unavailable(group: &str, why: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::SiteUnavailable, format!("replica group \"{group}\" is unavailable: {why}"))
+pub(super) fn unavailable(group: &str, reason: impl std::fmt::Display) -> Error {
+    Error::new(ErrorKind::SiteUnavailable, format!("replica group \"{group}\" is unavailable: {reason}"))
         .hint("Run SELECT * FROM atoll.group_members to see the state of each member.")
 }
 
@@ -294,9 +294,9 @@ pub(super) async fn run_to_completion<T: Send + 'static>(
 impl Drop for LoggedEntry<'_> {
     fn drop(&mut self) {
         let mut state = self.driver.state.lock();
-        let left = state.pending_on_leader.entry(self.index).or_insert(1);
-        *left -= 1;
-        if *left == 0 {
+        let remaining = state.pending_on_leader.entry(self.index).or_insert(1);
+        *remaining -= 1;
+        if *remaining == 0 {
             state.pending_on_leader.remove(&self.index);
             drop(state);
             self.driver.changed.notify_waiters();
@@ -341,13 +341,13 @@ impl DriverState {
     }
 
     /// Creates a batch from the queued proposals.
-    pub(super) fn create_batch(&mut self, max_log: u64) -> Result<()> {
+    pub(super) fn create_batch(&mut self, max_log_bytes: u64) -> Result<()> {
         let (mut count, mut bytes) = (0, 0);
-        for (at, proposal) in self.queue.iter().enumerate() {
-            if at > 0 && (bytes >= MAX_BATCH_BYTES || proposal.defines || self.queue[0].defines) {
+        for (position, proposal) in self.queue.iter().enumerate() {
+            if position > 0 && (bytes >= MAX_BATCH_BYTES || proposal.has_ddl || self.queue[0].has_ddl) {
                 break;
             }
-            (count, bytes) = (at + 1, bytes + proposal.bytes.len());
+            (count, bytes) = (position + 1, bytes + proposal.bytes.len());
         }
         let Some(index) = (count > 0).then(|| self.log.propose()).flatten() else { return Ok(()) };
         let proposals: Vec<Proposal> = self.queue.drain(..count).collect();
@@ -359,15 +359,15 @@ impl DriverState {
             epoch: self.log.epoch(),
             leader: self.leader_state.as_ref().map(|leadership| leadership.member),
             checkpoint: self.in_doubt.values().map(|(prepared, _)| prepared - 1).min().unwrap_or(index),
-            has_ddl: proposals[0].defines,
+            has_ddl: proposals[0].has_ddl,
         };
         let batch = Batch::new(index, &header, proposals.iter().map(|proposal| proposal.bytes.as_slice()))?;
         self.pending_on_leader.insert(index, count);
-        self.waiting.extend(proposals.into_iter().map(|proposal| (index, proposal.committed)));
-        let before = self.written;
-        self.written += batch.body.len() as u64 + BATCH_OVERHEAD_BYTES;
-        self.recent.push_back((before, batch));
-        self.bound_log(index, max_log);
+        self.commit_waiters.extend(proposals.into_iter().map(|proposal| (index, proposal.commit_sender)));
+        let start_offset = self.written_bytes;
+        self.written_bytes += batch.body.len() as u64 + BATCH_OVERHEAD_BYTES;
+        self.recent_batches.push_back((start_offset, batch));
+        self.limit_log_size(index, max_log_bytes);
         Ok(())
     }
 
@@ -380,15 +380,17 @@ impl DriverState {
         }
     }
 
-    fn bound_log(&mut self, last: Index, max_log: u64) {
-        if self.milestones.back().is_none_or(|(bytes, _)| self.written - bytes > max_log / 16) {
-            self.milestones.push_back((self.written, last));
+    fn limit_log_size(&mut self, last: Index, max_log_bytes: u64) {
+        if self.size_samples.back().is_none_or(|(bytes, _)| self.written_bytes - bytes > max_log_bytes / 16) {
+            self.size_samples.push_back((self.written_bytes, last));
         }
         // Do not expire the log while a member is being rebuilt, or it would fall behind repeatedly.
-        let is_being_built = |p: &Progress| p.is_rebuilding() || p.follows() && p.role == MemberRole::Learner;
-        let waits = self.members_where(is_being_built).next().is_some();
-        while let Some((_, index)) = self.milestones.pop_front_if(|(bytes, _)| self.written - *bytes > max_log) {
-            if !waits {
+        let is_being_rebuilt = |p: &Progress| p.is_rebuilding() || p.follows() && p.role == MemberRole::Learner;
+        let has_rebuilding_member = self.members_where(is_being_rebuilt).next().is_some();
+        while let Some((_, index)) =
+            self.size_samples.pop_front_if(|(bytes, _)| self.written_bytes - *bytes > max_log_bytes)
+        {
+            if !has_rebuilding_member {
                 self.log.expire(index);
             }
         }
@@ -396,15 +398,15 @@ impl DriverState {
 
     /// Returns the batches from `first` to `last`, limited to about [`MAX_TRANSFER_BYTES`] bytes. Returns `None` if
     /// `first` is not in memory.
-    pub(super) fn recent(&self, first: Index, last: Index) -> Option<Vec<Batch>> {
+    pub(super) fn recent_batches(&self, first: Index, last: Index) -> Option<Vec<Batch>> {
         let mut bytes = 0;
         let fits = |batch: &&Batch| {
-            let before = bytes;
+            let previous_bytes = bytes;
             bytes += batch.body.len();
-            batch.index <= last && before < MAX_TRANSFER_BYTES
+            batch.index <= last && previous_bytes < MAX_TRANSFER_BYTES
         };
         Some(
-            self.recent
+            self.recent_batches
                 .range(self.cache_position(first)?..)
                 .map(|(_, batch)| batch)
                 .take_while(fits)
@@ -414,43 +416,43 @@ impl DriverState {
     }
 
     fn cache_position(&self, index: Index) -> Option<usize> {
-        let position = usize::try_from(index.checked_sub(self.recent.front()?.1.index)?).ok()?;
-        (position < self.recent.len()).then_some(position)
+        let position = usize::try_from(index.checked_sub(self.recent_batches.front()?.1.index)?).ok()?;
+        (position < self.recent_batches.len()).then_some(position)
     }
 
     /// Returns the number of batches by which a member lags behind the most advanced voter, or 0 if the lag is
     /// negligible.
     pub(super) fn lag(&self, member_state: &MemberState) -> Index {
         let voters = self.members_where(Progress::votes).filter(|other| other.problem.is_none());
-        let Some(best) = voters.max_by_key(|other| other.applied) else { return 0 };
+        let Some(most_advanced) = voters.max_by_key(|other| other.applied) else { return 0 };
         let (batches, bytes) = (
-            best.applied.saturating_sub(member_state.applied),
-            self.backlog(member_state).saturating_sub(self.backlog(best)),
+            most_advanced.applied.saturating_sub(member_state.applied),
+            self.backlog(member_state).saturating_sub(self.backlog(most_advanced)),
         );
         if batches <= NEGLIGIBLE_LAG && bytes <= MAX_BATCH_BYTES as u64 { 0 } else { batches }
     }
 
     /// Returns the number of bytes in memory that a member has not applied yet.
     pub(super) fn backlog(&self, member_state: &MemberState) -> u64 {
-        let first = self.recent.front().map_or(0, |(_, batch)| batch.index);
+        let first = self.recent_batches.front().map_or(0, |(_, batch)| batch.index);
         let next = self.cache_position(first.max(member_state.applied + 1));
-        next.map_or(0, |position| self.written - self.recent[position].0)
+        next.map_or(0, |position| self.written_bytes - self.recent_batches[position].0)
     }
 
     /// Notifies the proposers of committed batches, and evicts batches that are no longer needed in memory.
     fn complete_committed(&mut self) {
         let committed = self.log.committed();
-        while let Some((index, waiter)) = self.waiting.pop_front_if(|(index, _)| *index <= committed) {
+        while let Some((index, waiter)) = self.commit_waiters.pop_front_if(|(index, _)| *index <= committed) {
             // The proposer waits for as long as the driver runs, so a failed send can be ignored.
             let _ = waiter.send(index);
         }
         let applied = self.members_where(Progress::follows).map(|member_state| member_state.applied).min().unwrap_or(0);
-        let written = self.written;
-        let is_evictable = |(before, batch): &mut (u64, Batch)| {
+        let written = self.written_bytes;
+        let is_evictable = |(start_offset, batch): &mut (u64, Batch)| {
             batch.index <= committed
-                && (batch.index <= applied || written - *before > MAX_CACHED_BYTES + batch.body.len() as u64)
+                && (batch.index <= applied || written - *start_offset > MAX_CACHED_BYTES + batch.body.len() as u64)
         };
-        while self.recent.pop_front_if(is_evictable).is_some() {}
+        while self.recent_batches.pop_front_if(is_evictable).is_some() {}
     }
 }
 

@@ -39,13 +39,16 @@ const SEER_MARGIN_PERCENT: u32 = 20;
 /// was accepted, in which case the members' tables are first changed to match the catalog.
 pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconcile: bool) -> Result<()> {
     let setup = &driver.setup;
-    let previous = recover(&driver).await?;
+    let previous = recover_in_doubt(&driver).await?;
     let local = setup.members.iter().copied().find(|member| setup.is_local(*member) && setup.is_in_cluster());
     let mut preferred = local.or(previous).or(setup.members.first().copied());
     // Members are sealed concurrently, so wait briefly for the preferred member to respond.
     let has_responded = |state: &DriverState| {
         preferred.is_none_or(|member| {
-            state.members.get(&member).is_none_or(|k| k.last_probe_sent.is_some() || k.problem.is_some())
+            state
+                .members
+                .get(&member)
+                .is_none_or(|member_state| member_state.last_probe_sent.is_some() || member_state.problem.is_some())
         })
     };
     let _ = timeout(setup.options.failure_timeout, driver.wait_until(|state| has_responded(state).then_some(()))).await;
@@ -68,8 +71,8 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
             Ok(leader) => {
                 let leader = guard.1.insert(Arc::new(leader)).clone();
                 if !is_consistent {
-                    let checked = definitions::wait_until_consistent(&group, &leader, reconcile);
-                    if guard.0.ended.run_until_cancelled(checked).await.is_none() {
+                    let consistency_check = definitions::wait_until_consistent(&group, &leader, reconcile);
+                    if guard.0.ended.run_until_cancelled(consistency_check).await.is_none() {
                         continue;
                     }
                     is_consistent = true;
@@ -111,14 +114,14 @@ impl Drop for LeadershipGuard {
 /// Stops new transactions on a leader and waits briefly for the open ones to finish.
 pub(super) async fn drain(handle: &MemberHandle) {
     handle.driver.setup.leader_slot.vacate(handle);
-    let began = Instant::now();
-    while handle.open_branch_count() > 0 && began.elapsed() < DRAIN_TIMEOUT && !handle.ended.is_cancelled() {
+    let started_at = Instant::now();
+    while handle.open_branch_count() > 0 && started_at.elapsed() < DRAIN_TIMEOUT && !handle.ended.is_cancelled() {
         sleep(Duration::from_millis(2)).await;
     }
 }
 
 /// Reads the in-doubt transactions from the log that the driver adopted at startup, and returns the last leader.
-async fn recover(driver: &Driver) -> Result<Option<SiteId>> {
+async fn recover_in_doubt(driver: &Driver) -> Result<Option<SiteId>> {
     let adopted = |state: &DriverState| {
         let from = state.log.adopted_from()?;
         Some((state.members[&from].member.clone(), state.log.progress(from)?.trimmed, state.log.last()))
@@ -149,9 +152,11 @@ fn choose_nominee(
 ) -> Option<SiteId> {
     let probe_timeout = driver.setup.options.failure_timeout;
     let is_eligible = |member: &SiteId| {
-        state
-            .members_where(Progress::votes)
-            .any(|k| k.member.id() == *member && k.is_healthy(probe_timeout) && state.lag(k) == 0)
+        state.members_where(Progress::votes).any(|member_state| {
+            member_state.member.id() == *member
+                && member_state.is_healthy(probe_timeout)
+                && state.lag(member_state) == 0
+        })
     };
     let by_policy = |failed: &BTreeSet<SiteId>| nominate(driver, state, driver.setup.policy, None, failed).0;
     let preferred = preferred
@@ -167,53 +172,60 @@ fn nominate(
     incumbent: Option<SiteId>,
     failed: &BTreeSet<SiteId>,
 ) -> (Option<SiteId>, Vec<(String, String)>) {
-    let known = driver.setup.ordered_members(state);
+    let members = driver.setup.ordered_members(state);
     // Policies identify candidates by number, so use their positions in the list.
-    let number = |member: &SiteId| known.iter().position(|k| k.member.id() == *member).map(|at| NodeId(at as u16 + 1));
-    let furthest = known.iter().map(|k| k.applied).max().unwrap_or(0);
-    let candidate = |(k, number): (&&MemberState, u16)| {
-        let votes = state.log.progress(k.member.id()).is_some_and(Progress::votes);
+    let number = |member: &SiteId| {
+        members
+            .iter()
+            .position(|member_state| member_state.member.id() == *member)
+            .map(|position| NodeId(position as u16 + 1))
+    };
+    let max_applied = members.iter().map(|member_state| member_state.applied).max().unwrap_or(0);
+    let candidate = |(member_state, number): (&&MemberState, u16)| {
+        let votes = state.log.progress(member_state.member.id()).is_some_and(Progress::votes);
         Candidate {
             node: NodeId(number),
-            state: if votes && k.is_healthy(driver.setup.options.failure_timeout) {
+            state: if votes && member_state.is_healthy(driver.setup.options.failure_timeout) {
                 Liveness::Alive
             } else {
                 Liveness::Down
             },
-            position: Position { epoch: 0, index: furthest.saturating_sub(state.lag(k)) },
-            uptime: k.up_since.map_or(Duration::ZERO, |since| since.elapsed()),
-            crashes: k.crashes,
+            position: Position { epoch: 0, index: max_applied.saturating_sub(state.lag(member_state)) },
+            uptime: member_state.up_since.map_or(Duration::ZERO, |since| since.elapsed()),
+            crashes: member_state.crashes,
             round_trips: BTreeMap::new(),
-            apply: k.latency.unwrap_or_default(),
+            apply_time: member_state.latency.unwrap_or_default(),
             load: 0,
         }
     };
     let nomination = Nomination::of(&NominationRequest {
         policy,
-        candidates: &known.iter().zip(1..).map(candidate).collect::<Vec<_>>(),
+        candidates: &members.iter().zip(1..).map(candidate).collect::<Vec<_>>(),
         incumbent: incumbent.as_ref().and_then(number),
         excluded: &failed.iter().filter_map(number).collect(),
         // The driver replicates the log whichever member leads, so the choice affects only the leader's own latency.
         quorum: 1,
-        random: rand::random(),
+        random_seed: rand::random(),
         timeouts: (Duration::from_millis(150), Duration::from_millis(300)),
         margin: SEER_MARGIN_PERCENT,
     });
-    let scores =
-        known.iter().zip(&nomination.candidates).map(|(k, scored)| (k.member.name.clone(), scored.score.to_string()));
-    (nomination.nominee().map(|NodeId(number)| known[usize::from(number) - 1].member.id()), scores.collect())
+    let scores = members
+        .iter()
+        .zip(&nomination.candidates)
+        .map(|(member_state, scored)| (member_state.member.name.clone(), scored.score.to_string()));
+    (nomination.nominee().map(|NodeId(number)| members[usize::from(number) - 1].member.id()), scores.collect())
 }
 
 async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
     let MemberHandle { driver, member, .. } = handle;
-    let opening = handle.call(driver.barrier()).await?;
+    let barrier_index = handle.call(driver.barrier()).await?;
     handle.call(abort_leftover_prepared(driver, member)).await?;
-    handle.call(driver.wait_for_apply(member.id(), opening)).await?;
+    handle.call(driver.wait_for_apply(member.id(), barrier_index)).await?;
     let in_doubt = driver.with_state(|state| state.in_doubt.clone());
     let inherited = in_doubt.keys().cloned().collect();
     let leader = Leader {
         handle: handle.clone(),
-        since: wall_clock(),
+        serving_since: wall_clock(),
         in_flight: Arc::default(),
         prepared: Default::default(),
         inherited,
@@ -222,11 +234,11 @@ async fn install_leader(handle: &MemberHandle) -> Result<Leader> {
         let options = BranchOptions::default();
         let branch = handle.begin(options).await?;
         let replayed = async {
-            let mut copies = MemberReplicas::read(member, &*member.store.begin_read_only().await?).await?;
-            let mut replay = Replay::new(member, &*branch, &mut copies);
-            replay.ops(&work.ops).await?;
+            let mut replicas = MemberReplicas::read(member, &*member.store.begin_read_only().await?).await?;
+            let mut replay = Replay::new(member, &*branch, &mut replicas);
+            replay.replay_ops(&work.ops).await?;
             replay.flush().await?;
-            replay.locks(&work.locks).await
+            replay.reacquire_locks(&work.locks).await
         };
         handle.call(replayed).await?;
         let staged = leader.stage(branch, work, options).await?;
@@ -242,8 +254,8 @@ pub(super) async fn elect(
     requested: &watch::Sender<Option<SiteId>>,
 ) -> Result<GroupElection> {
     let MemberHandle { driver, member, ended, .. } = &leader.handle;
-    let unknown = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
-    let policy = policy.map(str::parse::<Policy>).transpose().map_err(unknown)?.unwrap_or(driver.setup.policy);
+    let invalid_policy = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
+    let policy = policy.map(str::parse::<Policy>).transpose().map_err(invalid_policy)?.unwrap_or(driver.setup.policy);
     // The `raft` policy would always keep the current leader, so ignore the incumbent when an election is requested
     // explicitly.
     let incumbent = (policy != Policy::Raft).then(|| member.id());
@@ -256,7 +268,8 @@ pub(super) async fn elect(
         requested.send_replace(Some(nominee));
         ended.cancelled().await;
     }
-    let now = driver.setup.leader_slot.leader().await.ok_or_else(|| driver.unavailable("no leader was elected"))?;
-    let (previous, leader) = (Some(member.name.clone()), now.handle.member.name.clone());
-    Ok(GroupElection { policy: policy.to_string(), before: previous, leader, candidates })
+    let new_leader =
+        driver.setup.leader_slot.leader().await.ok_or_else(|| driver.unavailable("no leader was elected"))?;
+    let (previous, leader) = (Some(member.name.clone()), new_leader.handle.member.name.clone());
+    Ok(GroupElection { policy: policy.to_string(), previous_leader: previous, leader, candidates })
 }

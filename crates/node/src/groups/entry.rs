@@ -43,7 +43,7 @@ pub(super) struct CommitMarker {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Entry {
     /// Commits a transaction that ran on the member `origin`.
-    Commit { mark: CommitMarker, at: SiteId, ops: Arc<Vec<Op>>, resolves: Option<PreparedName> },
+    Commit { marker: CommitMarker, origin: SiteId, ops: Arc<Vec<Op>>, resolves: Option<PreparedName> },
     /// Prepares a transaction.
     Prepare(PreparedName, Arc<TransactionWork>),
     /// Rolls back a prepared transaction.
@@ -102,15 +102,17 @@ impl Entry {
 impl Image {
     /// Converts row changes to images. Deletions come first, because another row in the same call may reuse a freed
     /// key.
-    pub(super) fn of(table: &Table, changes: &[RowChange]) -> Vec<Image> {
+    pub(super) fn from_changes(table: &Table, changes: &[RowChange]) -> Vec<Image> {
         let key = table.key_positions();
-        let deleted = |row: &Row| Image::Delete(key.iter().map(|at| row[*at].clone()).collect());
+        let deleted = |row: &Row| Image::Delete(key.iter().map(|position| row[*position].clone()).collect());
         let (mut removed, mut added) = (vec![], vec![]);
         for change in changes {
             match change {
                 RowChange::Insert(new) => added.push(Image::Insert(new.clone())),
                 RowChange::Delete(old) => removed.push(deleted(old)),
-                RowChange::Update { old, new } if key.iter().all(|at| old[*at].matches(&new[*at])) => {
+                RowChange::Update { old, new }
+                    if key.iter().all(|position| old[*position].matches(&new[*position])) =>
+                {
                     added.push(Image::Replace(new.clone()));
                 }
                 RowChange::Update { old, new } => {
@@ -162,8 +164,8 @@ impl Batch {
 }
 
 /// Appends the encoding of `value` to `buffer`.
-pub(super) fn encode_into(value: &impl Serialize, to: Vec<u8>) -> Result<Vec<u8>> {
-    postcard::to_extend(value, to).map_err(|error| Error::internal(format!("could not encode log entry: {error}")))
+pub(super) fn encode_into(value: &impl Serialize, buffer: Vec<u8>) -> Result<Vec<u8>> {
+    postcard::to_extend(value, buffer).map_err(|error| Error::internal(format!("could not encode log entry: {error}")))
 }
 
 /// Encodes a value for storage on a member.
@@ -192,8 +194,8 @@ fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8])> {
 }
 
 /// Returns the error for member data that is inconsistent with the log.
-pub(super) fn corruption_error(why: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::DataCorrupted, format!("a member's data is inconsistent with the log: {why}"))
+pub(super) fn corruption_error(reason: impl std::fmt::Display) -> Error {
+    Error::new(ErrorKind::DataCorrupted, format!("a member's data is inconsistent with the log: {reason}"))
 }
 
 #[cfg(test)]
@@ -219,16 +221,16 @@ mod tests {
         let entries = [
             Entry::Prepare(name.clone(), Arc::new(TransactionWork { locks, ..TransactionWork::default() })),
             Entry::Commit {
-                mark: CommitMarker { epoch: 5, number: 6 },
-                at: SiteId(9),
+                marker: CommitMarker { epoch: 5, number: 6 },
+                origin: SiteId(9),
                 ops,
                 resolves: Some(name.clone()),
             },
             Entry::Abort(name),
         ];
-        let written = entries.iter().map(|entry| encode_into(entry, vec![])).collect::<Result<Vec<_>>>()?;
+        let encoded = entries.iter().map(|entry| encode_into(entry, vec![])).collect::<Result<Vec<_>>>()?;
         let header = Header { epoch: 5, leader: Some(SiteId(9)), checkpoint: 3, has_ddl: true };
-        let batch = Batch::new(4, &header, written.iter().map(Vec::as_slice))?;
+        let batch = Batch::new(4, &header, encoded.iter().map(Vec::as_slice))?;
         let hex: String = batch.body.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, include_str!("entry.hex").trim_end());
         assert_eq!(batch.header()?, header);
@@ -236,8 +238,8 @@ mod tests {
 
         let truncated = Batch { index: 4, body: batch.body.slice(..batch.body.len() - 1) };
         assert_eq!(truncated.entries().map(drop).map_err(|error| error.kind()), Err(ErrorKind::DataCorrupted));
-        let later = Batch { index: 4, body: vec![FORMAT + 1].into() };
-        assert_eq!(later.header().map_err(|error| error.kind()), Err(ErrorKind::NotSupported));
+        let newer_format = Batch { index: 4, body: vec![FORMAT + 1].into() };
+        assert_eq!(newer_format.header().map_err(|error| error.kind()), Err(ErrorKind::NotSupported));
         Ok(())
     }
 }

@@ -22,9 +22,9 @@ pub(super) struct Epochs {
 
 impl Epochs {
     /// Returns the epoch of the next driver.
-    pub(super) fn next(&self, run: u32) -> Epoch {
-        let (mut last, run) = (self.last.lock(), u64::from(run));
-        *last = if *last >> 32 < run { start_of(run) } else { *last + 1 };
+    pub(super) fn next(&self, incarnation: u32) -> Epoch {
+        let (mut last, incarnation) = (self.last.lock(), u64::from(incarnation));
+        *last = if *last >> 32 < incarnation { random_first_epoch(incarnation) } else { *last + 1 };
         *last
     }
 
@@ -34,18 +34,18 @@ impl Epochs {
 
     /// Makes the next epoch greater than the one that `member` promised, unless this process had already sealed that
     /// member.
-    pub(super) fn overtake(&self, member: SiteId, promised: Epoch) {
+    pub(super) fn advance_past(&self, member: SiteId, promised: Epoch) {
         let was_sealed = self.sealed.lock().contains(&member);
         let mut last = self.last.lock();
         if !was_sealed && promised > *last {
-            *last = start_of((promised >> 32) + 1);
+            *last = random_first_epoch((promised >> 32) + 1);
         }
     }
 }
 
 /// Returns a random first epoch for an incarnation, leaving room for three billion more.
-fn start_of(run: u64) -> Epoch {
-    (run << 32) | u64::from(rand::random::<u32>() >> 2)
+fn random_first_epoch(incarnation: u64) -> Epoch {
+    (incarnation << 32) | u64::from(rand::random::<u32>() >> 2)
 }
 
 #[cfg(test)]
@@ -53,16 +53,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overtakes_earlier_process_but_not_later_one() {
+    fn advances_past_earlier_process_but_not_later_one() {
         let (epochs, member) = (Epochs::default(), SiteId(1));
         let first = epochs.next(3);
         assert_eq!((first >> 32, epochs.next(3)), (3, first + 1));
 
-        epochs.overtake(member, (7 << 32) | 5);
+        epochs.advance_past(member, (7 << 32) | 5);
         assert_eq!(epochs.next(3) >> 32, 8);
 
         epochs.record_sealed(member);
-        epochs.overtake(member, 9 << 32);
+        epochs.advance_past(member, 9 << 32);
         assert_eq!(epochs.next(3) >> 32, 8);
     }
 }

@@ -36,8 +36,8 @@ impl Footprint {
         values: impl IntoIterator<Item = &'a Value>,
         mode: LockMode,
     ) {
-        let order = [table.id.0.into(), index.map_or(0, |index| index.0.into())].map(Value::Int8);
-        let mut all: Vec<&Value> = order.iter().collect();
+        let index_key = [table.id.0.into(), index.map_or(0, |index| index.0.into())].map(Value::Int8);
+        let mut all: Vec<&Value> = index_key.iter().collect();
         values.into_iter().for_each(|value| all.push(value));
         self.0.push((hash_values(&all), mode));
     }
@@ -47,18 +47,25 @@ impl Footprint {
         let positions = |columns: &[_]| columns.iter().filter_map(|column| table.position(*column)).collect::<Vec<_>>();
         let unique = table.indexes.iter().filter(|index| index.unique).map(|index| (Some(index.id), &index.columns));
         for (index, columns) in [(None, &table.key)].into_iter().chain(unique) {
-            let order = positions(columns);
+            let column_positions = positions(columns);
             for change in changes {
                 let rows: &[&Row] = match change {
                     RowChange::Insert(row) | RowChange::Delete(row) => &[row],
-                    RowChange::Update { old, new } if order.iter().any(|at| !old[*at].matches(&new[*at])) => {
+                    RowChange::Update { old, new }
+                        if column_positions.iter().any(|position| !old[*position].matches(&new[*position])) =>
+                    {
                         &[old, new]
                     }
                     RowChange::Update { new, .. } if index.is_none() => &[new],
                     RowChange::Update { .. } => &[],
                 };
-                for row in rows.iter().filter(|row| order.iter().all(|at| !row[*at].is_null())) {
-                    self.add(table, index, order.iter().map(|at| &row[*at]), LockMode::Exclusive);
+                for row in rows.iter().filter(|row| column_positions.iter().all(|position| !row[*position].is_null())) {
+                    self.add(
+                        table,
+                        index,
+                        column_positions.iter().map(|position| &row[*position]),
+                        LockMode::Exclusive,
+                    );
                 }
             }
         }
@@ -134,18 +141,18 @@ mod tests {
     #[test]
     fn conflicting_commit_waits_for_earlier_one() {
         let (shared, exclusive) = (LockMode::Shared, LockMode::Exclusive);
-        let all = Arc::new(InFlightCommits::default());
-        let enter = |hashes: &[(u64, LockMode)]| all.register(Footprint(hashes.to_vec()));
-        let first = enter(&[(1, shared), (2, shared), (2, exclusive)]).now_or_never();
-        let compatible = enter(&[(1, shared), (3, exclusive)]).now_or_never();
+        let in_flight = Arc::new(InFlightCommits::default());
+        let register = |hashes: &[(u64, LockMode)]| in_flight.register(Footprint(hashes.to_vec()));
+        let first = register(&[(1, shared), (2, shared), (2, exclusive)]).now_or_never();
+        let compatible = register(&[(1, shared), (3, exclusive)]).now_or_never();
         assert!(first.is_some() && compatible.is_some());
 
-        let (mut reader, mut writer) = (enter(&[(2, shared)]).boxed(), enter(&[(1, exclusive)]).boxed());
+        let (mut reader, mut writer) = (register(&[(2, shared)]).boxed(), register(&[(1, exclusive)]).boxed());
         assert!((&mut reader).now_or_never().is_none() && (&mut writer).now_or_never().is_none());
         drop(first);
         assert!(reader.now_or_never().is_some() && (&mut writer).now_or_never().is_none());
         drop(compatible);
         assert!(writer.now_or_never().is_some());
-        assert!(all.holders.lock().is_empty());
+        assert!(in_flight.holders.lock().is_empty());
     }
 }

@@ -36,7 +36,7 @@ pub(super) type PreparedSlot = Arc<tokio::sync::Mutex<Option<StagedCommit>>>;
 pub(super) struct Leader {
     pub(super) handle: MemberHandle,
     /// Time at which the leader started serving, in microseconds since the Unix epoch.
-    pub(super) since: i64,
+    pub(super) serving_since: i64,
     pub(super) in_flight: Arc<InFlightCommits>,
     pub(super) prepared: Mutex<HashMap<PreparedName, PreparedSlot>>,
     /// The prepared transactions that were inherited from an earlier leader.
@@ -49,13 +49,13 @@ pub(super) struct MemberHandle {
     pub(super) driver: Arc<Driver>,
     pub(super) member: Arc<Member>,
     pub(super) ended: CancellationToken,
-    open: Arc<OpenBranches>,
+    open_branches: Arc<OpenBranches>,
 }
 
 #[derive(Default)]
 struct OpenBranches {
     next_number: AtomicU64,
-    open: Mutex<HashMap<u64, Arc<dyn Branch>>>,
+    by_number: Mutex<HashMap<u64, Arc<dyn Branch>>>,
     /// Names under which branches are prepared, or about to be prepared, on the member.
     prepared_names: Mutex<HashSet<PreparedName>>,
 }
@@ -69,7 +69,7 @@ pub(super) struct BranchGuard {
 
 impl MemberHandle {
     pub(super) fn new(driver: Arc<Driver>, member: Arc<Member>, ended: CancellationToken) -> MemberHandle {
-        MemberHandle { driver, member, ended, open: Arc::default() }
+        MemberHandle { driver, member, ended, open_branches: Arc::default() }
     }
 
     /// Begins a branch.
@@ -78,10 +78,10 @@ impl MemberHandle {
         // server must still commit synchronously, because the driver might not detect its restart before the next read.
         let synchronous_commit = !self.driver.setup.is_local(self.member.id());
         let branch = self.call(self.member.site.begin(BranchOptions { synchronous_commit, ..options })).await?;
-        let number = self.open.next_number.fetch_add(1, Ordering::Relaxed);
-        self.open.open.lock().insert(number, branch.clone());
-        let open = BranchGuard { branch, registry: self.open.clone(), number };
-        self.check(Ok(open))
+        let number = self.open_branches.next_number.fetch_add(1, Ordering::Relaxed);
+        self.open_branches.by_number.lock().insert(number, branch.clone());
+        let guard = BranchGuard { branch, registry: self.open_branches.clone(), number };
+        self.check(Ok(guard))
     }
 
     /// Awaits a call to the member. Fails if the member loses its role before the call returns.
@@ -95,7 +95,7 @@ impl MemberHandle {
         match result {
             _ if self.ended.is_cancelled() => Err(self.driver.leader_lost()),
             Err(error) if error.kind() == ErrorKind::SiteUnavailable => {
-                self.member.suspected.notify_one();
+                self.member.probe_requested.notify_one();
                 Err(self.driver.leader_lost().detail(error.message()))
             }
             result => result,
@@ -103,9 +103,9 @@ impl MemberHandle {
     }
 
     /// Registers or unregisters the name of a branch that is prepared, or about to be prepared, on the member.
-    pub(super) fn claim(&self, name: &PreparedName, is_claimed: bool) {
-        let mut names = self.open.prepared_names.lock();
-        if is_claimed {
+    pub(super) fn set_prepared_name_in_use(&self, name: &PreparedName, is_in_use: bool) {
+        let mut names = self.open_branches.prepared_names.lock();
+        if is_in_use {
             names.insert(name.clone())
         } else {
             names.remove(name)
@@ -120,7 +120,9 @@ impl MemberHandle {
             sleep(ORPHAN_SWEEP_INTERVAL).await;
             // Failures are retried in the next round, and the probe detects a failed member.
             let mut names = site.in_doubt().await.unwrap_or_default();
-            names.retain(|name| name.as_str().starts_with(&prefix) && !self.open.prepared_names.lock().contains(name));
+            names.retain(|name| {
+                name.as_str().starts_with(&prefix) && !self.open_branches.prepared_names.lock().contains(name)
+            });
             for name in names {
                 let _ = site.finish(&name, false).await;
             }
@@ -129,7 +131,7 @@ impl MemberHandle {
 
     /// Returns the number of open branches.
     pub(super) fn open_branch_count(&self) -> usize {
-        self.open.open.lock().len()
+        self.open_branches.by_number.lock().len()
     }
 
     /// Ends the leadership because of `error`.
@@ -137,7 +139,7 @@ impl MemberHandle {
         if !self.ended.is_cancelled() {
             tracing::warn!(group = self.driver.name(), member = self.member.name, %error, "deposed a leader");
             self.ended.cancel();
-            self.member.suspected.notify_one();
+            self.member.probe_requested.notify_one();
         }
     }
 }
@@ -146,15 +148,15 @@ impl Leader {
     /// Ends the leadership and rolls back its open branches.
     pub(super) fn end(&self) {
         self.handle.ended.cancel();
-        let open = std::mem::take(&mut *self.handle.open.open.lock());
-        open.values().for_each(|branch| branch.rollback());
+        let branches = std::mem::take(&mut *self.handle.open_branches.by_number.lock());
+        branches.values().for_each(|branch| branch.rollback());
         drop(std::mem::take(&mut *self.prepared.lock()));
     }
 }
 
 impl BranchGuard {
     /// Returns the branch. It is usable only while `self` is alive.
-    pub(super) fn shared(&self) -> Arc<dyn Branch> {
+    pub(super) fn clone_branch(&self) -> Arc<dyn Branch> {
         self.branch.clone()
     }
 }
@@ -169,7 +171,7 @@ impl Deref for BranchGuard {
 
 impl Drop for BranchGuard {
     fn drop(&mut self) {
-        self.registry.open.lock().remove(&self.number);
+        self.registry.by_number.lock().remove(&self.number);
         self.branch.rollback();
     }
 }
@@ -221,7 +223,11 @@ impl LeaderSlot {
     /// Makes new transactions wait for the next leader, if `handle` belongs to the current one.
     pub(super) fn vacate(&self, handle: &MemberHandle) {
         self.0.send_modify(|status| {
-            if status.leader.as_ref().is_some_and(|leader| Arc::ptr_eq(&leader.handle.open, &handle.open)) {
+            if status
+                .leader
+                .as_ref()
+                .is_some_and(|leader| Arc::ptr_eq(&leader.handle.open_branches, &handle.open_branches))
+            {
                 status.vacant_since.get_or_insert_with(Instant::now);
             }
         });
@@ -246,7 +252,7 @@ impl LeaderSlot {
 
     /// Returns true if callers should not wait for a leader, because the group has not started or the wait has timed
     /// out.
-    pub(super) fn is_abandoned(&self) -> bool {
+    pub(super) fn should_fail_fast(&self) -> bool {
         let status = self.0.borrow();
         status.vacant_since.map_or(status.leader.is_none(), |since| since.elapsed() >= LEADER_WAIT_TIMEOUT)
     }
@@ -260,7 +266,7 @@ impl LeaderSlot {
         }
         // The site is marked down, so any request would fail immediately. Wait for the result of a probe, which can
         // take as long as the group's failure timeout.
-        member.suspected.notify_one();
+        member.probe_requested.notify_one();
         let deadline = Instant::now() + 2 * driver.setup.options.failure_timeout;
         while member.site.is_down() && !ended.is_cancelled() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
@@ -277,7 +283,7 @@ impl LeaderSlot {
             status.vacant_since.or(status.leader.as_ref().map(|_| Instant::now()))? + LEADER_WAIT_TIMEOUT
         };
         let mut receiver = self.0.subscribe();
-        let taken = timeout_at(deadline, receiver.wait_for(|status| status.serving().is_some())).await;
-        taken.ok()?.ok()?.leader.clone()
+        let result = timeout_at(deadline, receiver.wait_for(|status| status.serving().is_some())).await;
+        result.ok()?.ok()?.leader.clone()
     }
 }

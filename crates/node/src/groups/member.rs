@@ -7,7 +7,7 @@
 //!   the same leader would otherwise block itself.
 
 use super::entry::corruption_error;
-use super::store::{MemberStore, Owner};
+use super::store::{LogOwner, MemberStore};
 use atoll_model::{
     ClusterId, Error, FragmentId, RelationId, Result, Site as Definition, SiteEngine, SiteId, Table, Value, hash_values,
 };
@@ -27,10 +27,10 @@ pub(super) struct Member {
     pub(super) site: Arc<dyn Site>,
     pub(super) store: MemberStore,
     /// Notified to request an immediate probe.
-    pub(super) suspected: Notify,
+    pub(super) probe_requested: Notify,
     /// Notified when a caller is waiting for the member to apply batches.
-    pub(super) awaited: Notify,
-    owner: Owner,
+    pub(super) apply_requested: Notify,
+    owner: LogOwner,
     /// Translated tables, keyed by the address of the group's definition. Each entry retains that definition, so that
     /// its address cannot be reused.
     tables: RwLock<HashMap<usize, [Arc<Table>; 2]>>,
@@ -44,14 +44,14 @@ impl Member {
         member: &Definition,
         open: impl Fn(&Definition) -> Result<Arc<dyn Site>>,
     ) -> Result<Arc<Member>> {
-        let owner = Owner { cluster, group: group.id, member: member.id };
+        let owner = LogOwner { cluster, group: group.id, member: member.id };
         let log = table_id(owner, member.engine, RelationId(group.id.0));
         Ok(Arc::new(Member {
             name: member.name.clone(),
             site: open(member)?,
             store: MemberStore::new(open(member)?, owner, log, &group.name),
-            suspected: Notify::new(),
-            awaited: Notify::new(),
+            probe_requested: Notify::new(),
+            apply_requested: Notify::new(),
             owner,
             tables: RwLock::default(),
         }))
@@ -62,8 +62,8 @@ impl Member {
     }
 
     /// Translates a replica of the group to the member's replica.
-    pub(super) fn replica(&self, at: &Replica) -> Replica {
-        Replica { site: self.id(), fragment: at.fragment, table: self.table(&at.table) }
+    pub(super) fn replica(&self, replica: &Replica) -> Replica {
+        Replica { site: self.id(), fragment: replica.fragment, table: self.table(&replica.table) }
     }
 
     fn table(&self, table: &Arc<Table>) -> Arc<Table> {
@@ -97,7 +97,7 @@ impl Member {
 
     /// Checks that the member has an adopted table that matches its declaration and is suitable for a group. Returns
     /// the branch used for the check.
-    pub(super) async fn inspect(&self, replica: &Replica) -> Result<Arc<dyn Branch>> {
+    pub(super) async fn check_adopted_table(&self, replica: &Replica) -> Result<Arc<dyn Branch>> {
         let branch = self.site.begin(BranchOptions::default()).await?;
         branch.define(replica, None).await?;
         self.site.check_member_table(replica).await?;
@@ -107,7 +107,7 @@ impl Member {
     /// Returns the name prefix of the branches that leaders prepare on this member. They belong to no coordinator, so
     /// recovery ignores them.
     pub(super) fn prepared_name_prefix(&self) -> String {
-        let Owner { cluster, group, member } = self.owner;
+        let LogOwner { cluster, group, member } = self.owner;
         format!("atoll_group_{cluster}_{group}_{member}_")
     }
 
@@ -125,13 +125,13 @@ pub(super) fn encode_table(table: &Table) -> Result<String> {
     let needs_fragments =
         table.fragments.len() == 1 || table.fragments.iter().any(|fragment| !fragment.adopted.is_empty());
     let fragments = if needs_fragments { table.fragments.clone() } else { Default::default() };
-    serde_json::to_string(&Table { fragments, splitting: Default::default(), ..table.clone() })
+    serde_json::to_string(&Table { fragments, repartitioning: Default::default(), ..table.clone() })
         .map_err(|error| Error::internal(format!("could not encode table \"{}\" for the log: {error}", table.name)))
 }
 
 /// Returns a table ID that no catalog assigns. It is not used for storage, so a collision only makes two tables share
 /// locks.
-fn table_id(owner: Owner, engine: SiteEngine, table: RelationId) -> RelationId {
+fn table_id(owner: LogOwner, engine: SiteEngine, table: RelationId) -> RelationId {
     // Embedded members may share a store, so they need distinct IDs. External databases use the same ID on every
     // member, so that locks that did not conflict on one leader do not conflict on the next.
     let member = if engine == SiteEngine::Embedded { owner.member.0 } else { 0 };

@@ -42,9 +42,9 @@ mod entry;
 mod epochs;
 
 mod footprint;
-mod guards;
 mod leader;
 mod member;
+mod validate;
 
 mod probe;
 mod rebuild;
@@ -60,11 +60,11 @@ mod store;
 mod supervise;
 
 pub(crate) use check::is_uncompared;
-pub(crate) use guards::GroupDraft;
 pub(crate) use member::MemberSites;
 pub(crate) use repair::{accept_loss, rebuild_member};
 pub(crate) use roster::Roster;
 pub(crate) use site::GroupSite;
 pub(crate) use status::unavailable_info as unavailable_group;
 pub(crate) use store::log_fragment;
-pub(crate) use supervise::Setting;
+pub(crate) use supervise::DriverContext;
+pub(crate) use validate::GroupDraft;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 const PROBES_PER_TIMEOUT: u32 = 4;
 /// Maximum time for which any member may be unresponsive, as a multiple of the group's failure timeout. It is long
 /// because an unresponsive follower does not block transactions.
-const MAX_SILENCE_FACTOR: u32 = 10;
+const MAX_UNRESPONSIVE_FACTOR: u32 = 10;
 /// Minimum expected write rate of a busy member, in bytes per second.
 const MIN_WRITE_RATE: f64 = 5e6;
 
@@ -33,11 +33,12 @@ pub(super) async fn run(driver: Arc<Driver>, member: Arc<Member>) -> Error {
             Err(error) => return error,
         };
         driver.update_state(|state| {
-            let (member_state, took) = (state.member_mut(member.id()), sent.elapsed());
+            let (member_state, elapsed) = (state.member_mut(member.id()), sent.elapsed());
             member_state.last_probe_sent = Some(sent);
-            member_state.latency = Some(member_state.latency.map_or(took, |before| (before * 7 + took) / 8));
+            member_state.latency = Some(member_state.latency.map_or(elapsed, |previous| (previous * 7 + elapsed) / 8));
         });
-        let _ = timeout(driver.setup.options.failure_timeout / PROBES_PER_TIMEOUT, member.suspected.notified()).await;
+        let _ =
+            timeout(driver.setup.options.failure_timeout / PROBES_PER_TIMEOUT, member.probe_requested.notified()).await;
     }
 }
 
@@ -46,20 +47,20 @@ async fn probe_deadline(driver: &Driver, member: &Member, sent: Instant) {
     let probe_timeout = driver.setup.options.failure_timeout;
     sleep(probe_timeout).await;
     let has_timed_out = |state: &DriverState| {
-        let busy = Duration::from_secs_f64(state.backlog(&state.members[&member.id()]) as f64 / MIN_WRITE_RATE);
+        let backlog = Duration::from_secs_f64(state.backlog(&state.members[&member.id()]) as f64 / MIN_WRITE_RATE);
         let others_respond =
             state.members_where(Progress::votes).any(|other| other.last_probe_sent > Some(sent + probe_timeout / 2));
-        others_respond && state.leader() == Some(member.id()) && sent.elapsed() >= probe_timeout + busy
+        others_respond && state.leader() == Some(member.id()) && sent.elapsed() >= probe_timeout + backlog
     };
     // Sleep in steps, so that a pause of this process counts as only one step.
-    for _ in 0..MAX_SILENCE_FACTOR * 20 {
+    for _ in 0..MAX_UNRESPONSIVE_FACTOR * 20 {
         if driver.with_state(has_timed_out) {
             return;
         }
         sleep(probe_timeout / 20).await;
     }
-    let busy = driver.with_state(|state| state.backlog(&state.members[&member.id()]));
-    sleep(Duration::from_secs_f64(busy as f64 / MIN_WRITE_RATE)).await;
+    let backlog = driver.with_state(|state| state.backlog(&state.members[&member.id()]));
+    sleep(Duration::from_secs_f64(backlog as f64 / MIN_WRITE_RATE)).await;
 }
 
 /// Returns the error for a member that did not respond.

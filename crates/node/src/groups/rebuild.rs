@@ -9,7 +9,7 @@
 use super::driver::{Driver, DriverState, MemberState};
 use super::member::Member;
 use super::replay::MemberReplicas;
-use super::store::{Applied, MAX_TRANSFER_BYTES};
+use super::store::{AppliedPosition, MAX_TRANSFER_BYTES};
 use crate::rows;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::digest::whole_rows;
@@ -28,7 +28,7 @@ const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Rebuilds a member and makes it a learner.
 pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> Result<()> {
-    let best = |state: &DriverState| {
+    let choose_donor = |state: &DriverState| {
         let donors = state
             .members_where(|progress| progress.votes() && !progress.diverged)
             .filter(|member_state| member_state.problem.is_none());
@@ -38,26 +38,26 @@ pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> 
         };
         donors.max_by_key(rank).map(|member_state| (member_state.member.clone(), member_state.session.clone()))
     };
-    let (donor, session) = driver.wait_until(best).await;
+    let (donor, session) = driver.wait_until(choose_donor).await;
     tracing::info!(group = driver.name(), member = member.name, from = donor.name, "rebuilding a member");
     remove_tables(driver, member).await?;
     member.store.create(driver.epoch, MemberRole::Blank).await?.commit().await?;
-    let lost = || {
+    let donor_lost = || {
         Err(Error::new(
             ErrorKind::SiteUnavailable,
             format!("member \"{}\" became unavailable while it was being copied", donor.name),
         ))
     };
-    session.run_until_cancelled(copy_from_donor(driver, &donor, member, history)).await.unwrap_or_else(lost)
+    session.run_until_cancelled(copy_from_donor(driver, &donor, member, history)).await.unwrap_or_else(donor_lost)
 }
 
 /// Removes the group's data from a former member, if it is reachable.
 pub(super) async fn retire(driver: &Driver, member: &Member) {
-    let emptied = async {
+    let cleanup = async {
         member.store.seal(driver.epoch).await?;
         remove_tables(driver, member).await
     };
-    match timeout(RETIRE_TIMEOUT, emptied)
+    match timeout(RETIRE_TIMEOUT, cleanup)
         .await
         .unwrap_or_else(|_| Err(super::probe::no_response_error(RETIRE_TIMEOUT)))
     {
@@ -74,7 +74,7 @@ pub(super) async fn retire(driver: &Driver, member: &Member) {
 pub(super) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()> {
     let store = &member.store;
     store
-        .update_promise_and_commit(&*store.begin().await?, driver.epoch, |promise| promise.standing = MemberRole::Blank)
+        .update_promise_and_commit(&*store.begin().await?, driver.epoch, |promise| promise.role = MemberRole::Blank)
         .await?;
     super::apply::abort_leftover_prepared(driver, member).await?;
     let definitions = store.definitions(&*store.begin_read_only().await?).await?;
@@ -88,11 +88,13 @@ pub(super) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()
 }
 
 async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, history: &History) -> Result<()> {
-    let snapshot = snapshot(donor).await?;
-    let (applied, marks) = (donor.store.applied(&*snapshot).await?, donor.store.marks(&*snapshot).await?);
+    let snapshot = open_snapshot(donor).await?;
+    let (applied, markers) = (donor.store.applied(&*snapshot).await?, donor.store.markers(&*snapshot).await?);
     let definitions = donor.store.definitions(&*snapshot).await?;
-    let (donor_replicas, target_replicas) =
-        (MemberReplicas::of(donor, &definitions)?, MemberReplicas::of(member, &definitions)?);
+    let (donor_replicas, target_replicas) = (
+        MemberReplicas::from_definitions(donor, &definitions)?,
+        MemberReplicas::from_definitions(member, &definitions)?,
+    );
     let (store, epoch) = (&member.store, driver.epoch);
     for (fragment, table) in &definitions {
         let (replica, branch) = (&target_replicas.0[fragment], store.begin().await?);
@@ -101,7 +103,7 @@ async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, histo
             member.site.check_member_table(replica).await?;
             branch.clear(replica).await?;
         }
-        store.define(&*branch, *fragment, Some(table)).await?;
+        store.set_definition(&*branch, *fragment, Some(table)).await?;
         store.update_promise_and_commit(&*branch, epoch, |_| ()).await?;
         copy_rows(driver, (&*snapshot, &donor_replicas.0[fragment]), (member, replica)).await?;
     }
@@ -111,17 +113,16 @@ async fn copy_from_donor(driver: &Driver, donor: &Member, member: &Member, histo
         return Err(Error::new(ErrorKind::SerializationFailure, "table definitions changed during the rebuild"));
     }
     let branch = store.begin().await?;
-    store.mark(&*branch, &marks).await?;
-    store.advance(&*branch, Applied::default(), applied).await?;
-    let learner = |promise: &mut super::store::Promise| {
-        (promise.standing, promise.history, promise.trimmed) =
-            (MemberRole::Learner, history.clone(), applied.checkpoint);
+    store.insert_markers(&*branch, &markers).await?;
+    store.advance_applied(&*branch, AppliedPosition::default(), applied).await?;
+    let make_learner = |promise: &mut super::store::Promise| {
+        (promise.role, promise.history, promise.trimmed) = (MemberRole::Learner, history.clone(), applied.checkpoint);
     };
-    store.update_promise_and_commit(&*branch, epoch, learner).await
+    store.update_promise_and_commit(&*branch, epoch, make_learner).await
 }
 
 /// Opens a read-only snapshot of a member.
-pub(super) async fn snapshot(member: &Member) -> Result<Arc<dyn Branch>> {
+pub(super) async fn open_snapshot(member: &Member) -> Result<Arc<dyn Branch>> {
     let options = BranchOptions { isolation: Isolation::RepeatableRead, read_only: true, ..BranchOptions::default() };
     let branch = member.site.begin(options).await?;
     branch.take_snapshot().await?;

@@ -19,10 +19,10 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// An operator's acceptance of data loss, which the next driver applies.
-pub(super) struct Recovery {
+pub(super) struct LossRecovery {
     /// The member to continue from. `None` if the log is intact and only the definitions disagree with the catalog.
     pub(super) survivor: Option<SiteId>,
-    pub(super) done: oneshot::Sender<Result<()>>,
+    pub(super) result_sender: oneshot::Sender<Result<()>>,
 }
 
 /// Recovers a group that is unavailable because it lost data. The group continues from its most advanced member and
@@ -36,10 +36,10 @@ pub(super) struct Recovery {
 pub(crate) async fn accept_loss(site: &GroupSite, group: SiteId) -> Result<bool> {
     let supervised = site.supervised();
     let Some(setup) = supervised.current_setup() else { return Ok(false) };
-    let Some(roster) = Roster::read(&*setup.home().await?, group)? else { return Ok(false) };
+    let Some(roster) = Roster::read(&*setup.begin_home_branch().await?, group)? else { return Ok(false) };
     let driver = supervised.current_driver().ok();
     let survivor = if driver.as_ref().is_some_and(|driver| driver.with_state(has_complete_voter)) {
-        if supervised.blocked_by().is_none() {
+        if supervised.blocking_error().is_none() {
             return Ok(false);
         }
         None
@@ -49,8 +49,8 @@ pub(crate) async fn accept_loss(site: &GroupSite, group: SiteId) -> Result<bool>
         let Some(survivor) = choose_survivor(supervised, &setup, &roster, &detector).await else { return Ok(false) };
         Some(survivor)
     };
-    let (done, outcome) = oneshot::channel();
-    *supervised.recovery.lock() = Some(Recovery { survivor, done });
+    let (result_sender, outcome) = oneshot::channel();
+    *supervised.recovery.lock() = Some(LossRecovery { survivor, result_sender });
     supervised.setup.send_modify(|_| ());
     let Some(Ok(outcome)) = supervised.stopped.run_until_cancelled(outcome).await else {
         return Err(unavailable(&setup.group.name, "its recovery was interrupted"));
@@ -78,48 +78,49 @@ async fn choose_survivor(
     roster: &Roster,
     detector: &RollbackDetector,
 ) -> Option<SiteId> {
-    let responses = join_all(roster.rule.members.iter().map(|id| timeout(CATCH_UP_TIMEOUT, inspect(setup, *id)))).await;
+    let responses =
+        join_all(roster.quorum_config.members.iter().map(|id| timeout(CATCH_UP_TIMEOUT, inspect(setup, *id)))).await;
     let reachable: Vec<(SiteId, Inspection)> = roster
-        .rule
+        .quorum_config
         .members
         .iter()
         .zip(responses)
         .filter_map(|(id, response)| Some((*id, response.ok()?.ok()?)))
         .collect();
     let intact = reachable.iter().filter(|(id, inspection)| {
-        inspection.log.standing == MemberRole::Voter
+        inspection.log.role == MemberRole::Voter
             && !inspection.is_marked_stale
             && !detector.is_stale(*id, &inspection.log)
     });
     // Members that are merely down have lost nothing, and may have the latest commits.
     let intact = intact.count();
-    let has_lost_nothing = intact >= roster.rule.seal_quorum() || intact == reachable.len();
-    if (roster.conflict.is_none() && has_lost_nothing) || reachable.len() < roster.rule.commit_quorum() {
+    let has_lost_nothing = intact >= roster.quorum_config.seal_quorum() || intact == reachable.len();
+    if (roster.conflict.is_none() && has_lost_nothing) || reachable.len() < roster.quorum_config.commit_quorum() {
         return None;
     }
     for (id, inspection) in &reachable {
-        group.epochs.overtake(*id, inspection.epoch);
+        group.epochs.advance_past(*id, inspection.epoch);
     }
     let most_advanced = reachable.iter().max_by_key(|(_, inspection)| {
         // The rows of a member that was just rebuilt are ahead of its log.
         let index = inspection.log.last.max(inspection.applied.index);
-        (inspection.log.standing != MemberRole::Blank, inspection.log.history.epoch_of(index), index)
+        (inspection.log.role != MemberRole::Blank, inspection.log.history.epoch_of(index), index)
     });
     most_advanced.map(|(id, _)| *id)
 }
 
 async fn inspect(setup: &DriverSetup, id: SiteId) -> Result<Inspection> {
-    let member = setup.open(id)?;
+    let member = setup.open_member(id)?;
     if member.store.exists().await? { member.store.inspect().await } else { Ok(Inspection::default()) }
 }
 
 /// Makes the member from which the group continues after data loss a voter. Call it before the driver starts its tasks.
 pub(super) async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
-    let member = driver.setup.open(survivor)?;
+    let member = driver.setup.open_member(survivor)?;
     let store = &member.store;
-    let promoted = async {
+    let promotion = async {
         if store.exists().await? {
-            if store.seal(driver.epoch).await?.standing != MemberRole::Blank {
+            if store.seal(driver.epoch).await?.role != MemberRole::Blank {
                 return store.promote(driver.epoch).await;
             }
             rebuild::remove_tables(driver, &member).await?;
@@ -127,7 +128,7 @@ pub(super) async fn promote(driver: &Driver, survivor: SiteId) -> Result<()> {
         // No member has complete data, so the group starts empty.
         store.create(driver.epoch, MemberRole::Voter).await?.commit().await.map(drop)
     };
-    promoted.await.map_err(|error| member.annotate_error(&error))
+    promotion.await.map_err(|error| member.annotate_error(&error))
 }
 
 /// Rebuilds a member from another one, and waits until it is a voter again. Must be called on the coordinator.
@@ -174,6 +175,6 @@ pub(crate) async fn rebuild_member(
             (None, _) => Some(Ok(())),
         }
     };
-    let finished = driver.stopped.run_until_cancelled(driver.wait_until(outcome)).await;
-    finished.unwrap_or_else(|| Err(driver.unavailable(format!("the rebuild of member \"{name}\" was interrupted"))))
+    let result = driver.stopped.run_until_cancelled(driver.wait_until(outcome)).await;
+    result.unwrap_or_else(|| Err(driver.unavailable(format!("the rebuild of member \"{name}\" was interrupted"))))
 }

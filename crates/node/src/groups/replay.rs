@@ -20,11 +20,11 @@ pub(super) struct MemberReplicas(pub(super) BTreeMap<FragmentId, Replica>);
 impl MemberReplicas {
     /// Reads the member's replicas through `branch`.
     pub(super) async fn read(member: &Member, branch: &dyn Branch) -> Result<MemberReplicas> {
-        MemberReplicas::of(member, &member.store.definitions(branch).await?)
+        MemberReplicas::from_definitions(member, &member.store.definitions(branch).await?)
     }
 
     /// Builds the replicas from logged table definitions.
-    pub(super) fn of(member: &Member, definitions: &[(FragmentId, String)]) -> Result<MemberReplicas> {
+    pub(super) fn from_definitions(member: &Member, definitions: &[(FragmentId, String)]) -> Result<MemberReplicas> {
         // Share equal definitions, because sites cache a table's layout by pointer.
         let (mut replicas, mut by_definition) = (MemberReplicas::default(), HashMap::<&str, Replica>::new());
         for (fragment, table) in definitions {
@@ -71,19 +71,19 @@ impl<'a> Replay<'a> {
     }
 
     /// Replays a transaction's operations. Row changes are buffered until [`Replay::flush`].
-    pub(super) async fn ops(&mut self, ops: &[Op]) -> Result<()> {
+    pub(super) async fn replay_ops(&mut self, ops: &[Op]) -> Result<()> {
         for op in ops {
             if !matches!(op, Op::Write(..)) {
                 self.flush().await?;
             }
             let (store, branch) = (&self.member.store, self.branch);
             match op {
-                Op::Write(fragment, images) => self.add(*fragment, images)?,
+                Op::Write(fragment, images) => self.buffer_images(*fragment, images)?,
                 Op::Define { fragment, table, is_new } => {
                     let replica = self.member.replica_from_log(*fragment, table)?;
                     let before = if *is_new { None } else { Some(&*self.replicas.get(*fragment)?.table) };
                     branch.define(&replica, before).await?;
-                    store.define(branch, *fragment, Some(table)).await?;
+                    store.set_definition(branch, *fragment, Some(table)).await?;
                     self.replicas.0.insert(*fragment, replica);
                 }
                 Op::BuildIndex(fragment, index) => {
@@ -93,7 +93,7 @@ impl<'a> Replay<'a> {
                 Op::Clear(fragment) => branch.clear(self.replicas.get(*fragment)?).await?,
                 Op::Purge(fragment) => {
                     self.member.site.purge(*fragment).await?;
-                    store.define(branch, *fragment, None).await?;
+                    store.set_definition(branch, *fragment, None).await?;
                     self.replicas.0.remove(fragment);
                 }
             }
@@ -102,7 +102,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Reacquires a transaction's locks.
-    pub(super) async fn locks(&self, locks: &[Lock]) -> Result<()> {
+    pub(super) async fn reacquire_locks(&self, locks: &[Lock]) -> Result<()> {
         for lock in locks {
             match lock {
                 Lock::Rows(fragment, keys, mode) => {
@@ -120,14 +120,14 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    fn add(&mut self, fragment: FragmentId, images: &[Image]) -> Result<()> {
+    fn buffer_images(&mut self, fragment: FragmentId, images: &[Image]) -> Result<()> {
         let table = &self.replicas.get(fragment)?.table;
         let (NetChanges { changes: net_changes, slots }, positions) =
             (self.unwritten.entry(fragment).or_default(), table.key_positions());
         for image in images {
             let (key, row) = match image {
                 Image::Insert(row) | Image::Replace(row) if row.len() == table.columns.len() => {
-                    (positions.iter().map(|at| row[*at].clone()).collect(), Some(row.clone()))
+                    (positions.iter().map(|position| row[*position].clone()).collect(), Some(row.clone()))
                 }
                 Image::Delete(key) => (key.clone(), None),
                 _ => return Err(corruption_error(format!("table \"{}\" has different columns", table.name))),

@@ -36,18 +36,18 @@ const RESEAL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn run(driver: Arc<Driver>, id: SiteId) {
     let mut failures = 0;
     loop {
-        let (member, began) = (driver.with_state(|state| state.members[&id].member.clone()), Instant::now());
+        let (member, started_at) = (driver.with_state(|state| state.members[&id].member.clone()), Instant::now());
         let mut background = JoinSet::new();
-        let ended = follow(&driver, &member, &mut background).await;
+        let result = follow(&driver, &member, &mut background).await;
         let has_followed = driver.with_state(|state| state.members[&id].up_since.is_some());
-        driver.update_state(|state| stop_following(state, id, ended.as_ref().err()));
+        driver.update_state(|state| stop_following(state, id, result.as_ref().err()));
         background.shutdown().await;
-        let Err(error) = ended else { return };
-        failures = if began.elapsed() > REQUEST_TIMEOUT { 1 } else { failures + 1 };
+        let Err(error) = result else { return };
+        failures = if started_at.elapsed() > REQUEST_TIMEOUT { 1 } else { failures + 1 };
         sleep(RETRY_BACKOFF.after(failures)).await;
         // Reconnect. Idle connections may be dead, and their cached state is invalid if the server has lost its data.
         if (has_followed || error.kind() != ErrorKind::SiteUnavailable)
-            && let Ok(reopened) = driver.setup.open(id)
+            && let Ok(reopened) = driver.setup.open_member(id)
         {
             driver.update_state(|state| state.member_mut(id).member = reopened);
         }
@@ -91,8 +91,8 @@ async fn follow(driver: &Arc<Driver>, member: &Arc<Member>, background: &mut Joi
 /// Runs `work`, unless a background task first reports that the member has failed.
 async fn unless_member_fails<T>(background: &mut JoinSet<Error>, work: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::select! {
-        done = work => done,
-        Some(lost) = background.join_next() => Err(lost.unwrap_or_else(|panic| Error::internal(panic.to_string()))),
+        result = work => result,
+        Some(failure) = background.join_next() => Err(failure.unwrap_or_else(|panic| Error::internal(panic.to_string()))),
     }
 }
 
@@ -104,24 +104,24 @@ async fn next_request(driver: &Driver, id: SiteId) -> Result<Option<Request>> {
         return Ok(Some(Request::Seal));
     }
     loop {
-        let found = |state: &DriverState| match state.log.next_request(id) {
+        let pending_request = |state: &DriverState| match state.log.next_request(id) {
             Some(request) => Some(Some(Some(request))),
             None if state.log.progress(id).is_none() => Some(Some(None)),
             None => state.is_batch_due(id).then_some(None),
         };
-        if let Some(request) = driver.wait_until(found).await {
+        if let Some(request) = driver.wait_until(pending_request).await {
             return Ok(request);
         }
-        let cut = |state: &mut DriverState| {
+        let create_batch = |state: &mut DriverState| {
             if state.is_batch_due(id) { state.create_batch(driver.setup.options.max_log) } else { Ok(()) }
         };
-        driver.update_state(cut).inspect_err(|_| driver.stopped.cancel())?;
+        driver.update_state(create_batch).inspect_err(|_| driver.stopped.cancel())?;
     }
 }
 
 async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<MemberResponse> {
     let (store, epoch) = (&member.store, driver.epoch);
-    let requested = async {
+    let operation = async {
         match request {
             Request::Seal => {
                 member.site.check_member().await?;
@@ -143,11 +143,15 @@ async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<
                 driver.update_state(|state| state.member_mut(member.id()).applied = applied.index);
             }
             Request::Trim(through) => {
-                store.update_promise_and_commit(&*store.begin().await?, epoch, |p| p.trimmed = *through).await?
+                store
+                    .update_promise_and_commit(&*store.begin().await?, epoch, |promise| promise.trimmed = *through)
+                    .await?
             }
             Request::Admit => {
                 store
-                    .update_promise_and_commit(&*store.begin().await?, epoch, |p| p.standing = MemberRole::Voter)
+                    .update_promise_and_commit(&*store.begin().await?, epoch, |promise| {
+                        promise.role = MemberRole::Voter
+                    })
                     .await?
             }
             Request::Rebuild(history) => {
@@ -158,7 +162,7 @@ async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<
         Ok(MemberResponse::Done)
     };
     let limit = if matches!(request, Request::Rebuild(_)) { Duration::MAX } else { REQUEST_TIMEOUT };
-    timeout(limit, requested).await.unwrap_or_else(|_| Err(probe::no_response_error(limit)))
+    timeout(limit, operation).await.unwrap_or_else(|_| Err(probe::no_response_error(limit)))
 }
 
 /// Returns at least one batch starting at `first`, from memory or from a member that has it.
@@ -174,7 +178,7 @@ async fn read_batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<
     // Retry, because a member that has the batch may become usable as a source once its log is aligned with the
     // driver's.
     for _ in 0..SOURCE_ATTEMPTS {
-        if let Some(batches) = driver.with_state(|state| state.recent(first, last)) {
+        if let Some(batches) = driver.with_state(|state| state.recent_batches(first, last)) {
             return Ok(batches);
         }
         if let Some((source, session, matched)) = driver.with_state(source)
@@ -204,7 +208,7 @@ fn report_failure(driver: &Driver, member: &Member, request: &Request, error: &E
         if error.kind() == ErrorKind::CoordinatorChanged { MemberResponse::Fenced } else { MemberResponse::Failed };
     let is_new_error = driver.update_state(|state| {
         if response == MemberResponse::Fenced {
-            state.fenced_at = Some(member.name.clone());
+            state.fenced_by = Some(member.name.clone());
         }
         state.log.handle_response(member.id(), request, response);
         state.members[&member.id()].problem.as_ref().is_none_or(|previous| previous.kind() != error.kind())

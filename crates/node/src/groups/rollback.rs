@@ -37,7 +37,7 @@ impl RollbackDetector {
     /// roster's.
     pub(super) fn new(roster: &Roster, mut watermarks: Watermarks, survivor: Option<SiteId>) -> Self {
         for (member, position) in &roster.watermarks {
-            raise(&mut watermarks, *member, *position);
+            raise_watermark(&mut watermarks, *member, *position);
         }
         RollbackDetector { watermarks: Mutex::new(watermarks), loss_accepted: roster.loss_accepted, survivor }
     }
@@ -49,7 +49,7 @@ impl RollbackDetector {
         for member in members {
             let index = log.progress(member).map_or(0, |progress| progress.matched.min(log.committed()));
             if let Some(epoch) = log.history().and_then(|history| history.epoch_of(index)).filter(|_| index > 0) {
-                raise(&mut watermarks, member, Position { epoch, index });
+                raise_watermark(&mut watermarks, member, Position { epoch, index });
             }
         }
         watermarks.clone()
@@ -58,16 +58,16 @@ impl RollbackDetector {
     /// Returns true if a member with this log must be rebuilt before it can vote again.
     pub(super) fn is_stale(&self, member: SiteId, log: &MemberLog) -> bool {
         let is_behind = self.watermarks.lock().get(&member).is_some_and(|watermark| log.position() < *watermark);
-        (is_behind && log.standing == MemberRole::Voter) || self.is_abandoned(member, log)
+        (is_behind && log.role == MemberRole::Voter) || self.is_discarded(member, log)
     }
 
     /// Returns true if an operator discarded this log by accepting data loss.
-    fn is_abandoned(&self, member: SiteId, log: &MemberLog) -> bool {
+    fn is_discarded(&self, member: SiteId, log: &MemberLog) -> bool {
         self.survivor != Some(member) && log.history.epoch_of(Index::MAX).unwrap_or(0) < self.loss_accepted
     }
 }
 
-fn raise(watermarks: &mut Watermarks, member: SiteId, position: Position) {
+fn raise_watermark(watermarks: &mut Watermarks, member: SiteId, position: Position) {
     let watermark = watermarks.entry(member).or_default();
     *watermark = position.max(*watermark);
 }
@@ -81,7 +81,7 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
             // While the lease is valid, no later coordinator exists, so the member's higher epoch must date from before
             // a restore.
             if driver.setup.check_lease().is_ok() {
-                driver.epochs.overtake(id, promised);
+                driver.epochs.advance_past(id, promised);
             }
             return Err(error);
         }
@@ -92,7 +92,7 @@ pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> 
     // Save the watermarks first, because the state machine resets the member's acknowledged position when it receives
     // this log.
     driver.update_watermarks();
-    if log.standing == MemberRole::Blank || !(is_marked || driver.rollbacks.is_stale(id, &log)) {
+    if log.role == MemberRole::Blank || !(is_marked || driver.rollbacks.is_stale(id, &log)) {
         return Ok(log);
     }
     if !driver.with_state(|state| state.lacks_data(id)) {
@@ -109,9 +109,9 @@ pub(super) async fn check_overwrite(driver: &Driver, member: &Member, adopted: &
     let inspection = member.store.inspect().await?;
     // If the epoch differs, the member rejects the request anyway.
     if inspection.epoch != driver.epoch
-        || inspection.log.standing == MemberRole::Blank
-        || driver.rollbacks.is_abandoned(member.id(), &inspection.log)
-        || !has_foreign_commit(driver, member, &inspection, adopted).await?
+        || inspection.log.role == MemberRole::Blank
+        || driver.rollbacks.is_discarded(member.id(), &inspection.log)
+        || !has_divergent_commit(driver, member, &inspection, adopted).await?
     {
         return Ok(());
     }
@@ -120,33 +120,37 @@ pub(super) async fn check_overwrite(driver: &Driver, member: &Member, adopted: &
 }
 
 /// Returns true if the member has a batch that is known to be committed and is not in the adopted log.
-async fn has_foreign_commit(
+async fn has_divergent_commit(
     driver: &Driver,
     member: &Member,
     inspection: &Inspection,
     adopted: &History,
 ) -> Result<bool> {
     let (store, log) = (&member.store, &inspection.log);
-    let is_foreign = |index: Index| {
+    let is_divergent = |index: Index| {
         adopted
             .epoch_of(index)
             .zip(log.history.epoch_of(index))
             .is_some_and(|(adopted_epoch, member_epoch)| adopted_epoch != member_epoch)
     };
     let watermark = driver.update_watermarks().get(&member.id()).copied();
-    let acknowledged = watermark.filter(|at| at.index <= log.last && log.history.epoch_of(at.index) == Some(at.epoch));
+    let acknowledged = watermark
+        .filter(|position| position.index <= log.last && log.history.epoch_of(position.index) == Some(position.epoch));
     // Members apply only committed batches.
-    if is_foreign(inspection.applied.index) || acknowledged.is_some_and(|at| is_foreign(at.index)) {
+    if is_divergent(inspection.applied.index) || acknowledged.is_some_and(|position| is_divergent(position.index)) {
         return Ok(true);
     }
     // A leader commits its own transactions before it applies their batches, and leaves a commit marker for each.
-    let Some(mut next) = (inspection.applied.index + 1..=log.last).find(|index| is_foreign(*index)) else {
+    let Some(mut next) = (inspection.applied.index + 1..=log.last).find(|index| is_divergent(*index)) else {
         return Ok(false);
     };
-    let marks = store.marks(&*store.begin_read_only().await?).await?;
-    while !marks.is_empty() && next <= log.last {
+    let markers = store.markers(&*store.begin_read_only().await?).await?;
+    while !markers.is_empty() && next <= log.last {
         for batch in store.batches(next, log.last).await? {
-            if batch.entries()?.iter().any(|entry| matches!(entry, Entry::Commit { mark, .. } if marks.contains(mark)))
+            if batch
+                .entries()?
+                .iter()
+                .any(|entry| matches!(entry, Entry::Commit { marker, .. } if markers.contains(marker)))
             {
                 return Ok(true);
             }
@@ -162,7 +166,7 @@ mod tests {
     use atoll_protocol::group::QuorumConfig;
 
     fn voter(epoch: Epoch, last: Index) -> MemberLog {
-        MemberLog { standing: MemberRole::Voter, history: History::default().continued(0, 0, epoch), trimmed: 0, last }
+        MemberLog { role: MemberRole::Voter, history: History::default().continued(0, 0, epoch), trimmed: 0, last }
     }
 
     fn roster() -> Roster {
@@ -170,9 +174,10 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_behind_its_watermark_is_stale() {
-        let at = |index| Watermarks::from([(SiteId(1), Position { epoch: 5, index })]);
-        let detector = RollbackDetector::new(&Roster { watermarks: at(10), ..roster() }, at(20), None);
+    fn voter_behind_its_watermark_is_stale() {
+        let watermarks_at = |index| Watermarks::from([(SiteId(1), Position { epoch: 5, index })]);
+        let detector =
+            RollbackDetector::new(&Roster { watermarks: watermarks_at(10), ..roster() }, watermarks_at(20), None);
         assert!(detector.is_stale(SiteId(1), &voter(5, 19)));
         assert!(detector.is_stale(SiteId(1), &voter(4, 30)));
         assert!(!detector.is_stale(SiteId(1), &voter(5, 20)));
@@ -180,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_survivor_outlives_an_accepted_loss() {
+    fn accepted_loss_makes_all_but_survivor_stale() {
         let roster = Roster { loss_accepted: 6, ..roster() };
         let detector = RollbackDetector::new(&roster, Watermarks::new(), Some(SiteId(1)));
         assert!(!detector.is_stale(SiteId(1), &voter(5, 10)));

@@ -34,9 +34,11 @@ const WATERMARK_INTERVAL: Duration = Duration::from_secs(2);
 /// The persistent membership state of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Roster {
-    pub(crate) rule: QuorumConfig,
+    #[serde(rename = "rule")]
+    pub(crate) quorum_config: QuorumConfig,
     /// Former members whose tables have not been removed yet.
-    pub(crate) left: BTreeSet<SiteId>,
+    #[serde(rename = "left")]
+    pub(crate) former_members: BTreeSet<SiteId>,
     /// The last committed position that each member is known to have acknowledged.
     #[serde(default, skip_serializing_if = "Watermarks::is_empty")]
     pub(super) watermarks: Watermarks,
@@ -56,9 +58,9 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Roster {
-    pub(super) fn new(rule: QuorumConfig) -> Roster {
-        let (left, watermarks) = (BTreeSet::new(), Watermarks::new());
-        Roster { rule, left, watermarks, conflict: None, loss_accepted: 0, reconcile: false }
+    pub(super) fn new(quorum_config: QuorumConfig) -> Roster {
+        let (former_members, watermarks) = (BTreeSet::new(), Watermarks::new());
+        Roster { quorum_config, former_members, watermarks, conflict: None, loss_accepted: 0, reconcile: false }
     }
 
     /// Reads a group's roster. Returns `None` if the group has never started.
@@ -67,21 +69,21 @@ impl Roster {
     }
 
     /// Returns the sites that are not in `members` but may still have the group's tables.
-    pub(crate) fn leaving(&self, members: &[SiteId]) -> BTreeSet<SiteId> {
-        self.rule.members.union(&self.left).copied().filter(|site| !members.contains(site)).collect()
+    pub(crate) fn sites_to_retire(&self, members: &[SiteId]) -> BTreeSet<SiteId> {
+        self.quorum_config.members.union(&self.former_members).copied().filter(|site| !members.contains(site)).collect()
     }
 }
 
 /// Returns the roster with which a driver starts. For a new group, first creates an empty log on each member.
 pub(super) async fn load(group: &SupervisedGroup, setup: &Arc<DriverSetup>, epoch: Epoch) -> Result<Roster> {
     let stored = {
-        let _guard = group.roster.lock().await;
-        Roster::read(&*setup.home().await?, setup.group.id)?
+        let _guard = group.roster_lock.lock().await;
+        Roster::read(&*setup.begin_home_branch().await?, setup.group.id)?
     };
     if let Some(stored) = stored {
         return Ok(stored);
     }
-    let members = setup.members.iter().map(|id| setup.open(*id)).collect::<Result<Vec<_>>>()?;
+    let members = setup.members.iter().map(|id| setup.open_member(*id)).collect::<Result<Vec<_>>>()?;
     let lengths = try_join_all(members.iter().map(|member| log_length(member))).await?;
     // Batches without a roster mean that the data directory was restored. A member without a log has then lost it.
     if lengths.iter().flatten().all(|length| *length == 0) {
@@ -131,27 +133,27 @@ pub(super) async fn persist_watermarks(
 
 /// Makes one attempt to store the watermarks during a clean shutdown.
 pub(super) async fn persist_watermarks_once(group: &SupervisedGroup, driver: &Driver) -> Result<()> {
-    let _guard = group.roster.lock().await;
+    let _guard = group.roster_lock.lock().await;
     let watermarks = driver.update_watermarks();
     store_once(&driver.setup, &|roster: &mut Roster| roster.watermarks.clone_from(&watermarks)).await.map(drop)
 }
 
 /// Completes a pending change of the quorum configuration.
-pub(super) async fn change_rule(group: Arc<SupervisedGroup>, driver: Arc<Driver>) -> Result<()> {
-    let due = |state: &DriverState| match state.log.config_to_store() {
-        Some(rule) => Some(Some(rule.clone())),
-        None => (state.log.wants_batch() && state.log.committed() > 0).then_some(None),
+pub(super) async fn change_quorum_config(group: Arc<SupervisedGroup>, driver: Arc<Driver>) -> Result<()> {
+    let pending_config = |state: &DriverState| match state.log.config_to_store() {
+        Some(quorum_config) => Some(Some(quorum_config.clone())),
+        None => (state.log.needs_batch() && state.log.committed() > 0).then_some(None),
     };
-    let rule = loop {
-        match driver.wait_until(due).await {
-            Some(rule) => break rule,
+    let quorum_config = loop {
+        match driver.wait_until(pending_config).await {
+            Some(quorum_config) => break quorum_config,
             None => driver.barrier().await?,
         };
     };
     let change = move |roster: &mut Roster| {
-        let members: Vec<SiteId> = rule.members.iter().copied().collect();
-        roster.left = roster.leaving(&members);
-        roster.rule = rule.clone();
+        let members: Vec<SiteId> = quorum_config.members.iter().copied().collect();
+        roster.former_members = roster.sites_to_retire(&members);
+        roster.quorum_config = quorum_config.clone();
     };
     store(&group, &driver.setup, change).await?;
     driver.update_state(|state| state.log.mark_config_stored());
@@ -162,10 +164,10 @@ pub(super) async fn change_rule(group: Arc<SupervisedGroup>, driver: Arc<Driver>
 /// Removes the tables of a former member if it is reachable, and deletes it from the roster.
 pub(super) async fn retire_member(group: Arc<SupervisedGroup>, driver: Arc<Driver>, id: SiteId) -> Result<()> {
     // The former member's site may have been dropped.
-    if let Ok(member) = driver.setup.open(id) {
+    if let Ok(member) = driver.setup.open_member(id) {
         rebuild::retire(&driver, &member).await;
     }
-    store(&group, &driver.setup, move |roster| roster.left.retain(|site| *site != id)).await.map(drop)
+    store(&group, &driver.setup, move |roster| roster.former_members.retain(|site| *site != id)).await.map(drop)
 }
 
 /// Updates the roster, creating it with the definition's quorum configuration if necessary. Retries until the write
@@ -175,7 +177,7 @@ pub(super) async fn store(
     setup: &Arc<DriverSetup>,
     change: impl Fn(&mut Roster) + Send + Sync + 'static,
 ) -> Result<Roster> {
-    let (guard, stopped, setup) = (group.roster.clone().lock_owned().await, group.stopped.clone(), setup.clone());
+    let (guard, stopped, setup) = (group.roster_lock.clone().lock_owned().await, group.stopped.clone(), setup.clone());
     run_to_completion(async move {
         let _guard = guard;
         loop {
@@ -189,8 +191,8 @@ pub(super) async fn store(
 }
 
 async fn store_once(setup: &DriverSetup, change: &(impl Fn(&mut Roster) + Sync)) -> Result<Roster> {
-    let (home, group) = (setup.home().await?, setup.group.id);
-    let mut roster = Roster::read(&*home, group)?.unwrap_or_else(|| Roster::new(setup.rule()));
+    let (home, group) = (setup.begin_home_branch().await?, setup.group.id);
+    let mut roster = Roster::read(&*home, group)?.unwrap_or_else(|| Roster::new(setup.quorum_config()));
     change(&mut roster);
     persist::write(&*home, &persist::roster_key(group), FORMAT, &roster)?;
     home.commit().await.map(|_| roster)

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Rows below this size are not checked. A member that stores the log accepts statements several times as large.
-const SMALL_ROW: usize = 64 << 10;
+const MIN_CHECKED_ROW_BYTES: usize = 64 << 10;
 /// Upper bounds on a statement's overhead in bytes: per column, and for the table name and key.
 const COLUMN_OVERHEAD: usize = 256;
 const STATEMENT_OVERHEAD: usize = 4096;
@@ -58,8 +58,8 @@ pub(super) async fn check(leader: &MemberHandle, table: &Table, changes: &[RowCh
     let members: Vec<Arc<Member>> = driver
         .with_state(|state| state.members_where(|_| true).map(|member_state| member_state.member.clone()).collect());
     let limits = join_all(members.iter().map(|member| refresh(driver, member))).await;
-    let known = members.iter().zip(limits).filter_map(|(member, limit)| Some((limit?, member.name.as_str())));
-    match known.min() {
+    let known_limits = members.iter().zip(limits).filter_map(|(member, limit)| Some((limit?, member.name.as_str())));
+    match known_limits.min() {
         Some((limit, member)) if size > limit => {
             let group = driver.name();
             let message = format!("row is too large for member \"{member}\" of replica group \"{group}\"");
@@ -81,7 +81,7 @@ fn statement_size(table: &Table, change: &RowChange) -> Option<usize> {
         RowChange::Insert(new) | RowChange::Update { new, .. } => new,
         RowChange::Delete(_) => return None,
     };
-    if row.iter().map(Value::size).sum::<usize>() < SMALL_ROW {
+    if row.iter().map(Value::size).sum::<usize>() < MIN_CHECKED_ROW_BYTES {
         return None;
     }
     let sizes = table.columns.iter().zip(row).map(|(column, value)| match value {

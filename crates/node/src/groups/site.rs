@@ -7,7 +7,7 @@ use super::branch::GroupBranch;
 use super::driver::{DriverState, unavailable};
 use super::leader::{Leader, LeaderSlot, MemberHandle};
 use super::supervise::{self, DriverSetup, SupervisedGroup};
-use super::{Setting, election, roster, status};
+use super::{DriverContext, election, roster, status};
 use crate::time::wall_clock;
 use atoll_macros::dyn_async;
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Result, Row, Site as Definition, SiteEngine, SiteId, Value};
@@ -30,7 +30,7 @@ use tokio::time::timeout;
 /// Time that a follower has to catch up before a read or after a purge.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that a clean shutdown waits for the watermarks to be stored.
-const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
+const WATERMARK_STORE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A replica group, used as a site.
 pub(crate) struct GroupSite {
@@ -53,7 +53,7 @@ impl GroupSite {
             driver: Mutex::new(Err(unavailable(&definition.name, "it has not started"))),
             requested_leader: watch::Sender::new(None),
             stopped: Default::default(),
-            roster: Arc::default(),
+            roster_lock: Arc::default(),
             epochs: Arc::default(),
             latest_catalog: Mutex::new(Arc::new(Catalog::initial())),
             recovery: Mutex::default(),
@@ -71,7 +71,7 @@ impl GroupSite {
     }
 
     /// Starts, reconfigures or stops the group to match a committed catalog.
-    pub(crate) fn apply_catalog(&self, node: &Setting, catalog: &Arc<Catalog>) {
+    pub(crate) fn apply_catalog(&self, node: &DriverContext, catalog: &Arc<Catalog>) {
         *self.supervised.latest_catalog.lock() = catalog.clone();
         let has_started = self.supervised.setup.borrow().is_some();
         let Some(setup) = DriverSetup::new(node.clone(), catalog.clone(), self.id, self.leader_slot.clone()) else {
@@ -81,7 +81,7 @@ impl GroupSite {
             }
             return;
         };
-        if self.supervised.setup.borrow().as_ref().is_some_and(|known| known.is_equivalent(&setup)) {
+        if self.supervised.setup.borrow().as_ref().is_some_and(|current| current.is_equivalent(&setup)) {
             return;
         }
         let capacities = setup.members.iter().filter_map(|member| node.sites.upgrade()?.capacity(*member));
@@ -100,7 +100,7 @@ impl GroupSite {
     /// Stores the members' watermarks before a clean shutdown. If this fails, the previously stored watermarks remain.
     pub(crate) async fn record_watermarks(&self) {
         if let Ok(driver) = self.supervised.current_driver() {
-            let _ = timeout(RECORD_TIMEOUT, roster::persist_watermarks_once(&self.supervised, &driver)).await;
+            let _ = timeout(WATERMARK_STORE_TIMEOUT, roster::persist_watermarks_once(&self.supervised, &driver)).await;
         }
     }
 
@@ -115,7 +115,7 @@ impl GroupSite {
         let setup = self.supervised.setup.borrow().clone().filter(|_| !self.is_dropped.load(Ordering::Relaxed))?;
         let driver = self.supervised.driver.lock().clone();
         let info = status::group_info(&setup, driver.as_deref(), &self.leader_slot.status())?;
-        Some(match self.supervised.blocked_by() {
+        Some(match self.supervised.blocking_error() {
             Some(error) => GroupInfo { problem: Some(error.message().to_owned()), ..info },
             None => info,
         })
@@ -127,7 +127,7 @@ impl GroupSite {
     }
 
     pub(super) async fn leader(&self) -> Result<Arc<Leader>> {
-        let is_blocked = self.leader_slot.is_vacant() && self.supervised.blocked_by().is_some();
+        let is_blocked = self.leader_slot.is_vacant() && self.supervised.blocking_error().is_some();
         if !is_blocked
             && let Some(Some(leader)) = self.supervised.stopped.run_until_cancelled(self.leader_slot.leader()).await
         {
@@ -138,7 +138,7 @@ impl GroupSite {
 
     /// Returns an error that explains why the group has no leader.
     fn outage_error(&self) -> Error {
-        if let Some(error) = self.supervised.blocked_by() {
+        if let Some(error) = self.supervised.blocking_error() {
             return error;
         }
         if let Ok(driver) = self.supervised.current_driver()
@@ -162,12 +162,12 @@ impl GroupSite {
     async fn follower(&self, leader: &Leader) -> Option<MemberHandle> {
         let MemberHandle { driver, member, .. } = &leader.handle;
         let choose = |state: &DriverState| {
-            let is_eligible = |k: &&super::driver::MemberState| {
-                k.is_healthy(driver.setup.options.failure_timeout) && state.lag(k) == 0
+            let is_eligible = |member_state: &&super::driver::MemberState| {
+                member_state.is_healthy(driver.setup.options.failure_timeout) && state.lag(member_state) == 0
             };
             let followers = state
                 .members_where(Progress::votes)
-                .filter(|known| known.member.id() != member.id())
+                .filter(|member_state| member_state.member.id() != member.id())
                 .filter(is_eligible);
             let followers: Vec<_> = followers.collect();
             let chosen = followers.get(self.next_follower.fetch_add(1, Ordering::Relaxed) % followers.len().max(1))?;
@@ -209,7 +209,7 @@ impl Site for GroupSite {
     }
 
     fn is_down(&self) -> bool {
-        self.leader_slot.is_abandoned()
+        self.leader_slot.should_fail_fast()
     }
 
     fn capacity(&self) -> Option<Capacity> {
@@ -244,16 +244,16 @@ impl Site for GroupSite {
         GroupBranch::begin(leader.handle.clone(), Some(leader), options).await
     }
 
-    async fn read(&self, at: &Replica, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
+    async fn read(&self, replica: &Replica, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
         let handle = &self.leader().await?.handle;
-        handle.call(handle.member.site.read(&handle.member.replica(at), key, wanted)).await
+        handle.call(handle.member.site.read(&handle.member.replica(replica), key, columns)).await
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        let known = self.last_leader().map(|leader| leader.handle.member.site.statistics(fragment));
+        let leader_statistics = self.last_leader().map(|leader| leader.handle.member.site.statistics(fragment));
         // Each member counts modifications separately, so the counts of different leaders are not comparable. Return a
         // new value every time, so that callers never assume unchanged content.
-        FragmentStatistics { modifications: wall_clock().cast_unsigned(), ..known.unwrap_or_default() }
+        FragmentStatistics { change_version: wall_clock().cast_unsigned(), ..leader_statistics.unwrap_or_default() }
     }
 
     /// Waits until all members have purged the fragment, because a late purge could delete a new replica on that site.
@@ -266,7 +266,10 @@ impl Site for GroupSite {
         GroupBranch::purge(leader.clone(), fragment).await?;
         let driver = &leader.handle.driver;
         let (members, committed) = driver.with_state(|state| {
-            (state.members_where(|_| true).map(|k| k.member.id()).collect::<Vec<_>>(), state.log.committed())
+            (
+                state.members_where(|_| true).map(|member_state| member_state.member.id()).collect::<Vec<_>>(),
+                state.log.committed(),
+            )
         });
         let applied = timeout(
             CATCH_UP_TIMEOUT,
@@ -286,7 +289,7 @@ impl Site for GroupSite {
         let leader =
             self.last_leader().ok_or_else(|| Error::unsupported("cannot query a replica group that has no leader"))?;
         let member = &leader.handle.member;
-        member.site.statement(&query.clone().map_replicas(|at| Ok::<_, Error>(member.replica(&at)))?)
+        member.site.statement(&query.clone().map_replicas(|replica| Ok::<_, Error>(member.replica(&replica)))?)
     }
 
     async fn tables(&self, schema: &str) -> Result<Vec<SiteTable>> {
@@ -314,9 +317,9 @@ impl Site for GroupSite {
         while !self.is_dropped.load(Ordering::Relaxed) {
             match self.leader().await?.finish(name.clone(), commit).await {
                 Err(error) if error.kind() == ErrorKind::SerializationFailure => {}
-                finished => return finished,
+                result => return result,
             }
         }
-        Ok(FinishOutcome::Now)
+        Ok(FinishOutcome::Resolved)
     }
 }

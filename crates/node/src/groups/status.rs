@@ -55,7 +55,7 @@ pub(super) fn group_info(
     };
     let leader = leader_status.serving();
     Some(driver.with_state(|state| {
-        let (log, leads) = (&state.log, leader.map(|leader| leader.handle.member.id()));
+        let (log, leader_id) = (&state.log, leader.map(|leader| leader.handle.member.id()));
         let problem = match leader {
             _ if !log.has_quorum() => Some(describe_missing_quorum(state)),
             None => Some("a leader is being elected".to_owned()),
@@ -66,7 +66,7 @@ pub(super) fn group_info(
             name: setup.group.name.clone(),
             problem,
             leader: leader.map(|leader| leader.handle.member.name.clone()),
-            leader_since: leader.map(|leader| leader.since),
+            leader_since: leader.map(|leader| leader.serving_since),
             elections: leader_status.elections,
             epoch: driver.epoch,
             committed: log.committed(),
@@ -78,20 +78,20 @@ pub(super) fn group_info(
             members: setup
                 .ordered_members(state)
                 .into_iter()
-                .map(|member_state| member_info(state, member_state, leads == Some(member_state.member.id())))
+                .map(|member_state| member_info(state, member_state, leader_id == Some(member_state.member.id())))
                 .collect(),
         }
     }))
 }
 
-fn member_info(state: &DriverState, member_state: &MemberState, leads: bool) -> MemberInfo {
+fn member_info(state: &DriverState, member_state: &MemberState, is_leader: bool) -> MemberInfo {
     let progress = state.log.progress(member_state.member.id()).cloned().unwrap_or_default();
     // The leader commits entries locally before they are counted as applied.
-    let applied = if leads { state.log.committed() } else { member_state.applied };
+    let applied = if is_leader { state.log.committed() } else { member_state.applied };
     MemberInfo {
         name: member_state.member.name.clone(),
         role: match () {
-            () if leads => Role::Leader,
+            () if is_leader => Role::Leader,
             () if progress.votes() => Role::Follower,
             () if progress.follows() => Role::Learner,
             () if progress.is_rebuilding() => Role::Rebuilding,
@@ -113,8 +113,8 @@ fn member_info(state: &DriverState, member_state: &MemberState, leads: bool) -> 
 /// Describes the members of a group that cannot start because some of them have lost data. Returns `None` for any other
 /// group.
 pub(super) fn describe_data_loss(state: &DriverState) -> Option<String> {
-    let rule = state.log.config();
-    if state.log.adopted_from().is_some() || !rule.members.iter().any(|member| state.lacks_data(*member)) {
+    let quorum_config = state.log.config();
+    if state.log.adopted_from().is_some() || !quorum_config.members.iter().any(|member| state.lacks_data(*member)) {
         return None;
     }
     let describe = |member_state: &MemberState| {
@@ -125,8 +125,9 @@ pub(super) fn describe_data_loss(state: &DriverState) -> Option<String> {
         };
         format!("member \"{}\" {condition}", member_state.member.name)
     };
-    let members: Vec<String> = rule.members.iter().filter_map(|id| state.members.get(id)).map(describe).collect();
-    Some(format!("it needs {} members with intact data to open; {}", rule.seal_quorum(), members.join(", ")))
+    let members: Vec<String> =
+        quorum_config.members.iter().filter_map(|id| state.members.get(id)).map(describe).collect();
+    Some(format!("it needs {} members with intact data to open; {}", quorum_config.seal_quorum(), members.join(", ")))
 }
 
 /// Describes why the group has no quorum.
@@ -134,19 +135,22 @@ pub(super) fn describe_missing_quorum(state: &DriverState) -> String {
     if let Some(cause) = describe_data_loss(state) {
         return cause;
     }
-    let (rule, missing) = (state.log.config(), state.members_where(|progress: &Progress| !progress.votes()));
+    let (quorum_config, missing) = (state.log.config(), state.members_where(|progress: &Progress| !progress.votes()));
     if state.log.adopted_from().is_none() {
-        let silent = missing
+        let unresponsive = missing
             .filter(|member_state| member_state.problem.is_some())
             .map(|member_state| member_state.member.name.as_str());
-        let silent = silent.map(|name| format!("; {name} does not respond")).collect::<String>();
-        return format!("it needs {} reachable members with intact data to open{silent}", rule.seal_quorum());
+        let unresponsive = unresponsive.map(|name| format!("; {name} does not respond")).collect::<String>();
+        return format!(
+            "it needs {} reachable members with intact data to open{unresponsive}",
+            quorum_config.seal_quorum()
+        );
     }
     let missing: Vec<&str> = missing.map(|member_state| member_state.member.name.as_str()).collect();
     format!(
         "a commit requires {} of its {} members, and these are unavailable: {}",
-        rule.commit_quorum(),
-        rule.members.len(),
+        quorum_config.commit_quorum(),
+        quorum_config.members.len(),
         missing.join(", ")
     )
 }

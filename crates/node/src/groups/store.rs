@@ -4,7 +4,7 @@
 //! | kind of row | key | body |
 //! |---|---|---|
 //! | promise | | [`Promise`]: owner, promised epoch, role, history and trim point |
-//! | applied | | [`Applied`] |
+//! | applied | | [`AppliedPosition`] |
 //! | probe | | a counter that each probe increments |
 //! | commit marker | epoch, number | empty |
 //! | definition | fragment | the table definition of the replica |
@@ -47,11 +47,11 @@ const ROLLED_BACK: u64 = u64::MAX;
 
 /// The kind of a row, stored in the first column of the key.
 #[derive(Clone, Copy)]
-enum Kind {
+enum RowKind {
     Promise,
     Applied,
     Probe,
-    Mark,
+    CommitMarker,
     Definition,
     Batch,
     RestoreCount,
@@ -59,7 +59,7 @@ enum Kind {
 
 /// The cluster, group and member to which a log table belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Owner {
+pub(super) struct LogOwner {
     pub(super) cluster: ClusterId,
     pub(super) group: SiteId,
     pub(super) member: SiteId,
@@ -68,9 +68,9 @@ pub(super) struct Owner {
 /// A member's promised epoch and log metadata.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Promise {
-    owner: Owner,
+    owner: LogOwner,
     epoch: Epoch,
-    pub(super) standing: MemberRole,
+    pub(super) role: MemberRole,
     pub(super) history: History,
     pub(super) trimmed: Index,
 }
@@ -87,7 +87,7 @@ impl Promise {
 
 /// The log position up to which a member's rows are current.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Applied {
+pub(super) struct AppliedPosition {
     /// All batches up to this index are applied, as are later entries whose commit markers exist.
     pub(super) index: Index,
     /// The checkpoint in the header of that batch.
@@ -100,7 +100,7 @@ pub(super) struct Inspection {
     /// The promised epoch.
     pub(super) epoch: Epoch,
     pub(super) log: MemberLog,
-    pub(super) applied: Applied,
+    pub(super) applied: AppliedPosition,
     pub(super) is_marked_stale: bool,
 }
 
@@ -114,14 +114,14 @@ pub(crate) fn log_fragment(group: SiteId) -> FragmentId {
 pub(super) struct MemberStore {
     site: Arc<dyn Site>,
     replica: Replica,
-    owner: Owner,
+    owner: LogOwner,
 }
 
 impl MemberStore {
-    pub(super) fn new(site: Arc<dyn Site>, owner: Owner, id: RelationId, group: &str) -> MemberStore {
+    pub(super) fn new(site: Arc<dyn Site>, owner: LogOwner, id: RelationId, group: &str) -> MemberStore {
         // Only embedded sites need a declared primary key to reject duplicates. On external databases it would cost an
         // extra value lock.
-        let table = table(id, group, site.engine() == SiteEngine::Embedded);
+        let table = log_table(id, group, site.engine() == SiteEngine::Embedded);
         MemberStore { replica: Replica { site: owner.member, fragment: log_fragment(owner.group), table }, site, owner }
     }
 
@@ -140,7 +140,7 @@ impl MemberStore {
     /// # Errors
     /// `DuplicateTable` if the table belongs to another member or cluster.
     pub(super) async fn exists(&self) -> Result<bool> {
-        match self.get::<Promise>(&*self.begin_read_only().await?, Kind::Promise).await {
+        match self.get::<Promise>(&*self.begin_read_only().await?, RowKind::Promise).await {
             Ok(Some(promise)) => self.check_owner(&promise).map(|()| true),
             Ok(None) => Ok(false),
             Err(error) if matches!(error.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => Ok(false),
@@ -149,18 +149,18 @@ impl MemberStore {
     }
 
     /// Creates the table with an empty log. Returns the uncommitted transaction.
-    pub(super) async fn create(&self, epoch: Epoch, standing: MemberRole) -> Result<Arc<dyn Branch>> {
+    pub(super) async fn create(&self, epoch: Epoch, role: MemberRole) -> Result<Arc<dyn Branch>> {
         let branch = self.begin().await?;
         branch.define(&self.replica, None).await?;
-        let promise = Promise { owner: self.owner, epoch, standing, history: History::default(), trimmed: 0 };
+        let promise = Promise { owner: self.owner, epoch, role, history: History::default(), trimmed: 0 };
         let mut rows = vec![
-            row(Kind::Promise, 0, 0, entry::encode(&promise)?),
-            row(Kind::Applied, 0, 0, entry::encode(&Applied::default())?),
-            row(Kind::Probe, 0, 0, vec![]),
+            row(RowKind::Promise, 0, 0, entry::encode(&promise)?),
+            row(RowKind::Applied, 0, 0, entry::encode(&AppliedPosition::default())?),
+            row(RowKind::Probe, 0, 0, vec![]),
         ];
         let count = self.restore_count(&*branch).await?;
         if count != 0 {
-            rows.push(row(Kind::RestoreCount, 0, 0, entry::encode(&count)?));
+            rows.push(row(RowKind::RestoreCount, 0, 0, entry::encode(&count)?));
         }
         branch.apply(&self.replica, rows.into_iter().map(RowChange::Insert).collect()).await?;
         Ok(branch)
@@ -175,8 +175,8 @@ impl MemberStore {
         if promise.owner == self.owner {
             return Ok(());
         }
-        let is_ours = promise.owner.cluster == self.owner.cluster;
-        Err(shared_location_error(if is_ours { "another member" } else { "another Atoll cluster" }))
+        let is_same_cluster = promise.owner.cluster == self.owner.cluster;
+        Err(shared_location_error(if is_same_cluster { "another member" } else { "another Atoll cluster" }))
     }
 
     /// Makes the member promise to reject older epochs, and returns its log state.
@@ -185,7 +185,7 @@ impl MemberStore {
     /// `CoordinatorChanged` if a later epoch was promised.
     pub(super) async fn seal(&self, epoch: Epoch) -> Result<MemberLog> {
         let branch = self.begin().await?;
-        let (old, promise) = self.lock::<Promise>(&*branch, Kind::Promise).await?;
+        let (old, promise) = self.lock::<Promise>(&*branch, RowKind::Promise).await?;
         self.check_owner(&promise)?;
         if promise.epoch > epoch {
             return Err(fenced_error());
@@ -193,16 +193,21 @@ impl MemberStore {
         self.replace(&*branch, old, &Promise { epoch, ..promise.clone() }).await?;
         // The lock excludes appends, so a new snapshot sees the end of the log.
         branch.begin_statement();
-        let log = self.log(&*branch, promise).await?;
+        let log = self.read_log_state(&*branch, promise).await?;
         branch.commit().await?;
         Ok(log)
     }
 
-    async fn log(&self, branch: &dyn Branch, promise: Promise) -> Result<MemberLog> {
-        let newest = ScanRequest { reverse: true, limit: Some(1), ..keys(kind_range(Kind::Batch)) };
+    async fn read_log_state(&self, branch: &dyn Branch, promise: Promise) -> Result<MemberLog> {
+        let newest = ScanRequest { reverse: true, limit: Some(1), ..scan_keys(kind_range(RowKind::Batch)) };
         let newest = self.scan(branch, newest)?.try_collect::<Vec<_>>().await?;
-        let Promise { standing, history, trimmed, .. } = promise;
-        Ok(MemberLog { standing, history, trimmed, last: newest.first().map_or(0, |key| number(key, 1)).max(trimmed) })
+        let Promise { role, history, trimmed, .. } = promise;
+        Ok(MemberLog {
+            role,
+            history,
+            trimmed,
+            last: newest.first().map_or(0, |key| integer_column(key, 1)).max(trimmed),
+        })
     }
 
     /// Reads the state of a member that has the table.
@@ -211,15 +216,15 @@ impl MemberStore {
         // Read the applied position before the promise, so that it includes nothing that was applied under a later
         // promise.
         let applied = self.applied(&*branch).await?;
-        let promise = self.get::<Promise>(&*branch, Kind::Promise).await?.ok_or_else(missing_table_error)?;
+        let promise = self.get::<Promise>(&*branch, RowKind::Promise).await?.ok_or_else(missing_table_error)?;
         let (epoch, is_marked_stale) = (promise.epoch, self.is_marked_stale(&*branch).await?);
-        Ok(Inspection { epoch, log: self.log(&*branch, promise).await?, applied, is_marked_stale })
+        Ok(Inspection { epoch, log: self.read_log_state(&*branch, promise).await?, applied, is_marked_stale })
     }
 
     /// Returns true if the member is known to have been rolled back since it was built.
     pub(super) async fn is_marked_stale(&self, branch: &dyn Branch) -> Result<bool> {
-        let built_under = self.get::<u64>(branch, Kind::RestoreCount).await?.unwrap_or(0);
-        Ok(built_under != self.restore_count(branch).await?)
+        let count_at_build = self.get::<u64>(branch, RowKind::RestoreCount).await?.unwrap_or(0);
+        Ok(count_at_build != self.restore_count(branch).await?)
     }
 
     /// Returns the restore count of the member's store. Only embedded sites have one.
@@ -227,13 +232,16 @@ impl MemberStore {
         if self.site.engine() != SiteEngine::Embedded {
             return Ok(0);
         }
-        let at = Replica { fragment: RESTORE_COUNT, ..self.replica.clone() };
-        Ok(branch.get(&at, &key(Kind::RestoreCount, 0, 0)).await?.map_or(0, |row| number(&row, 0)))
+        let counter_replica = Replica { fragment: RESTORE_COUNT, ..self.replica.clone() };
+        Ok(branch
+            .get(&counter_replica, &key(RowKind::RestoreCount, 0, 0))
+            .await?
+            .map_or(0, |row| integer_column(&row, 0)))
     }
 
     async fn record_restore_count(&self, branch: &dyn Branch, count: u64) -> Result<()> {
-        let old = self.lock_row(branch, key(Kind::RestoreCount, 0, 0)).await?;
-        let new = row(Kind::RestoreCount, 0, 0, entry::encode(&count)?);
+        let old = self.lock_row(branch, key(RowKind::RestoreCount, 0, 0)).await?;
+        let new = row(RowKind::RestoreCount, 0, 0, entry::encode(&count)?);
         let changes = rows::row_change(old, Some(new)).into_iter().collect();
         branch.apply(&self.replica, changes).await
     }
@@ -248,10 +256,10 @@ impl MemberStore {
             // The member was just rebuilt and never received the batches that its rows reflect. Its log starts after
             // them.
             trimmed = applied.index;
-            self.advance(&*branch, applied, Applied { index: trimmed, checkpoint: trimmed }).await?;
+            self.advance_applied(&*branch, applied, AppliedPosition { index: trimmed, checkpoint: trimmed }).await?;
         }
         self.update_promise_and_commit(&*branch, epoch, |promise| {
-            (promise.standing, promise.trimmed) = (MemberRole::Voter, trimmed)
+            (promise.role, promise.trimmed) = (MemberRole::Voter, trimmed)
         })
         .await
     }
@@ -261,7 +269,7 @@ impl MemberStore {
     /// # Errors
     /// `CoordinatorChanged` if a later epoch was promised.
     async fn lock_promise(&self, branch: &dyn Branch, epoch: Epoch) -> Result<(Row, Promise)> {
-        let (row, promise) = self.lock::<Promise>(branch, Kind::Promise).await?;
+        let (row, promise) = self.lock::<Promise>(branch, RowKind::Promise).await?;
         promise.check(epoch).map(|()| (row, promise))
     }
 
@@ -283,7 +291,7 @@ impl MemberStore {
         let branch = self.begin().await?;
         self.lock_promise(&*branch, epoch).await?;
         branch.begin_statement();
-        let tail = self.scan(&*branch, keys(batches(keep + 1, Index::MAX >> 1)))?.try_collect::<Vec<_>>().await?;
+        let tail = self.scan(&*branch, scan_keys(batches(keep + 1, Index::MAX >> 1)))?.try_collect::<Vec<_>>().await?;
         self.delete(&*branch, &tail).await?;
         self.update_promise_and_commit(&*branch, epoch, |promise| promise.history = history).await
     }
@@ -291,7 +299,7 @@ impl MemberStore {
     /// Appends batches to the log.
     pub(super) async fn append(&self, epoch: Epoch, batches: &[Batch]) -> Result<()> {
         let pieces = batches.iter().flat_map(|batch| {
-            let piece = |(bytes, piece): (&[u8], u64)| row(Kind::Batch, batch.index, piece, bytes.to_vec());
+            let piece = |(bytes, piece): (&[u8], u64)| row(RowKind::Batch, batch.index, piece, bytes.to_vec());
             batch.body.chunks(MAX_PIECE_BYTES).zip(0..).map(piece).map(RowChange::Insert)
         });
         let pieces = pieces.collect();
@@ -306,33 +314,34 @@ impl MemberStore {
         let branch = self.begin_read_only().await?;
         // Limit the range, because some engines read the whole requested range ahead.
         let mut rows = self.scan(&*branch, scan_full_rows(batches(first, last.min(first + 1023))))?;
-        let (mut found, mut bytes) = (Vec::<Vec<u8>>::new(), 0);
+        let (mut bodies, mut bytes) = (Vec::<Vec<u8>>::new(), 0);
         while let Some(row) = rows.try_next().await? {
-            let (next, piece) = (first + found.len() as u64, body(&row));
-            match (number(&row, 1), number(&row, 2), found.last_mut()) {
+            let (next, piece) = (first + bodies.len() as u64, body(&row));
+            match (integer_column(&row, 1), integer_column(&row, 2), bodies.last_mut()) {
                 (_, 0, _) if bytes >= MAX_TRANSFER_BYTES => break,
-                (index, 0, _) if index == next => found.push(piece.to_vec()),
-                (index, 1.., Some(begun)) if index + 1 == next => begun.extend_from_slice(piece),
+                (index, 0, _) if index == next => bodies.push(piece.to_vec()),
+                (index, 1.., Some(last_body)) if index + 1 == next => last_body.extend_from_slice(piece),
                 _ => break,
             }
             bytes += piece.len();
         }
-        if found.is_empty() {
+        if bodies.is_empty() {
             return Err(corruption_error(format!("batch {first} is missing")));
         }
-        Ok(found.into_iter().zip(first..).map(|(body, index)| Batch { index, body: body.into() }).collect())
+        Ok(bodies.into_iter().zip(first..).map(|(body, index)| Batch { index, body: body.into() }).collect())
     }
 
     /// Deletes some of the trimmed batches after `from`. Returns the index up to which all are deleted.
     pub(super) async fn collect_garbage(&self, from: Index) -> Result<Index> {
         let branch = self.begin().await?;
-        let trimmed = self.get::<Promise>(&*branch, Kind::Promise).await?.map_or(0, |promise| promise.trimmed);
-        let request = ScanRequest { limit: Some(8 * CHUNK_ROWS), ..keys(batches(from + 1, trimmed.max(from + 1))) };
+        let trimmed = self.get::<Promise>(&*branch, RowKind::Promise).await?.map_or(0, |promise| promise.trimmed);
+        let request =
+            ScanRequest { limit: Some(8 * CHUNK_ROWS), ..scan_keys(batches(from + 1, trimmed.max(from + 1))) };
         let mut garbage = self.scan(&*branch, request)?.try_collect::<Vec<_>>().await?;
-        garbage.retain(|key| number(key, 1) <= trimmed);
+        garbage.retain(|key| integer_column(key, 1) <= trimmed);
         self.delete(&*branch, &garbage).await?;
         branch.commit().await?;
-        Ok(garbage.get(8 * CHUNK_ROWS - 1).map_or(trimmed, |key| number(key, 1) - 1))
+        Ok(garbage.get(8 * CHUNK_ROWS - 1).map_or(trimmed, |key| integer_column(key, 1) - 1))
     }
 
     /// Makes a durable write to check that the member is writable and still in `epoch`. Returns the new probe count.
@@ -341,8 +350,8 @@ impl MemberStore {
     /// stale.
     pub(super) async fn probe(&self, epoch: Epoch, previous: i64) -> Result<i64> {
         let branch = self.begin().await?;
-        let old = self.lock_row(&*branch, key(Kind::Probe, 0, 0)).await?.ok_or_else(missing_table_error)?;
-        self.get::<Promise>(&*branch, Kind::Promise).await?.ok_or_else(missing_table_error)?.check(epoch)?;
+        let old = self.lock_row(&*branch, key(RowKind::Probe, 0, 0)).await?.ok_or_else(missing_table_error)?;
+        self.get::<Promise>(&*branch, RowKind::Promise).await?.ok_or_else(missing_table_error)?.check(epoch)?;
         // The row is empty before the first probe.
         let count = entry::decode::<i64>(body(&old)).unwrap_or(0);
         if count < previous {
@@ -355,14 +364,19 @@ impl MemberStore {
     }
 
     /// Returns the applied position that `branch` sees.
-    pub(super) async fn applied(&self, branch: &dyn Branch) -> Result<Applied> {
-        self.get(branch, Kind::Applied).await?.ok_or_else(missing_table_error)
+    pub(super) async fn applied(&self, branch: &dyn Branch) -> Result<AppliedPosition> {
+        self.get(branch, RowKind::Applied).await?.ok_or_else(missing_table_error)
     }
 
-    /// Advances [`Applied`] in `branch`. Fails if it no longer equals `from`.
-    pub(super) async fn advance(&self, branch: &dyn Branch, from: Applied, to: Applied) -> Result<()> {
-        let (old, found) = self.lock::<Applied>(branch, Kind::Applied).await?;
-        if found != from {
+    /// Advances [`AppliedPosition`] in `branch`. Fails if it no longer equals `from`.
+    pub(super) async fn advance_applied(
+        &self,
+        branch: &dyn Branch,
+        from: AppliedPosition,
+        to: AppliedPosition,
+    ) -> Result<()> {
+        let (old, current) = self.lock::<AppliedPosition>(branch, RowKind::Applied).await?;
+        if current != from {
             return Err(Error::new(ErrorKind::SerializationFailure, "log batches were applied concurrently"));
         }
         self.replace(branch, old, &to).await
@@ -370,50 +384,63 @@ impl MemberStore {
 
     /// Inserts commit markers. Waits for any transaction that has inserted one of them, and fails if that transaction
     /// commits.
-    pub(super) async fn mark(&self, branch: &dyn Branch, marks: &[CommitMarker]) -> Result<()> {
-        let insert = |mark: &CommitMarker| RowChange::Insert(row(Kind::Mark, mark.epoch, mark.number, vec![]));
-        branch.apply(&self.replica, marks.iter().map(insert).collect()).await
+    pub(super) async fn insert_markers(&self, branch: &dyn Branch, markers: &[CommitMarker]) -> Result<()> {
+        let insert =
+            |marker: &CommitMarker| RowChange::Insert(row(RowKind::CommitMarker, marker.epoch, marker.number, vec![]));
+        branch.apply(&self.replica, markers.iter().map(insert).collect()).await
     }
 
     /// Deletes commit markers and returns those that existed.
     pub(super) async fn delete_markers(
         &self,
         branch: &dyn Branch,
-        marks: &[CommitMarker],
+        markers: &[CommitMarker],
     ) -> Result<Vec<CommitMarker>> {
-        let keys: Vec<_> = marks.iter().map(|mark| key(Kind::Mark, mark.epoch, mark.number)).collect();
+        let keys: Vec<_> =
+            markers.iter().map(|marker| key(RowKind::CommitMarker, marker.epoch, marker.number)).collect();
         Ok(self.delete_chunk(branch, &keys).await?.iter().map(|key| marker_from_key(key)).collect())
     }
 
     /// Returns the commit markers that `branch` sees.
-    pub(super) async fn marks(&self, branch: &dyn Branch) -> Result<Vec<CommitMarker>> {
-        self.scan(branch, keys(kind_range(Kind::Mark)))?.map_ok(|key| marker_from_key(&key)).try_collect().await
+    pub(super) async fn markers(&self, branch: &dyn Branch) -> Result<Vec<CommitMarker>> {
+        self.scan(branch, scan_keys(kind_range(RowKind::CommitMarker)))?
+            .map_ok(|key| marker_from_key(&key))
+            .try_collect()
+            .await
     }
 
     /// Returns the fragments that `branch` sees, each with its logged table definition.
     pub(super) async fn definitions(&self, branch: &dyn Branch) -> Result<Vec<(FragmentId, String)>> {
         let read = |row: Result<Row>| {
             let row = row?;
-            Ok((FragmentId(u32::try_from(number(&row, 1)).map_err(corruption_error)?), entry::decode(body(&row))?))
+            Ok((
+                FragmentId(u32::try_from(integer_column(&row, 1)).map_err(corruption_error)?),
+                entry::decode(body(&row))?,
+            ))
         };
-        self.scan(branch, scan_full_rows(kind_range(Kind::Definition)))?.map(read).try_collect().await
+        self.scan(branch, scan_full_rows(kind_range(RowKind::Definition)))?.map(read).try_collect().await
     }
 
     /// Records a fragment's table definition, or deletes it if `table` is `None`. Returns true if there was one before.
-    pub(super) async fn define(&self, branch: &dyn Branch, fragment: FragmentId, table: Option<&str>) -> Result<bool> {
-        let old = self.lock_row(branch, key(Kind::Definition, fragment.0.into(), 0)).await?;
+    pub(super) async fn set_definition(
+        &self,
+        branch: &dyn Branch,
+        fragment: FragmentId,
+        table: Option<&str>,
+    ) -> Result<bool> {
+        let old = self.lock_row(branch, key(RowKind::Definition, fragment.0.into(), 0)).await?;
         let new = table.map(|table| entry::encode(&table)).transpose()?;
-        let had_one = old.is_some();
-        let change = rows::row_change(old, new.map(|body| row(Kind::Definition, fragment.0.into(), 0, body)));
+        let existed = old.is_some();
+        let change = rows::row_change(old, new.map(|body| row(RowKind::Definition, fragment.0.into(), 0, body)));
         branch.apply(&self.replica, change.into_iter().collect()).await?;
-        Ok(had_one)
+        Ok(existed)
     }
 
-    async fn get<T: DeserializeOwned>(&self, branch: &dyn Branch, kind: Kind) -> Result<Option<T>> {
+    async fn get<T: DeserializeOwned>(&self, branch: &dyn Branch, kind: RowKind) -> Result<Option<T>> {
         branch.get(&self.replica, &key(kind, 0, 0)).await?.map(|row| entry::decode(body(&row))).transpose()
     }
 
-    async fn lock<T: DeserializeOwned>(&self, branch: &dyn Branch, kind: Kind) -> Result<(Row, T)> {
+    async fn lock<T: DeserializeOwned>(&self, branch: &dyn Branch, kind: RowKind) -> Result<(Row, T)> {
         let row = self.lock_row(branch, key(kind, 0, 0)).await?.ok_or_else(missing_table_error)?;
         let value = entry::decode(body(&row))?;
         Ok((row, value))
@@ -444,9 +471,9 @@ impl MemberStore {
         }
         let locked = branch.lock(&self.replica, keys, LockMode::Exclusive, LockWait::Wait).await?;
         let rows: Vec<Row> = locked.into_iter().filter_map(|locked| locked.row).collect();
-        let found = rows.iter().map(|row| row[..3].to_vec()).collect();
+        let deleted_keys = rows.iter().map(|row| row[..3].to_vec()).collect();
         branch.apply(&self.replica, rows.into_iter().map(RowChange::Delete).collect()).await?;
-        Ok(found)
+        Ok(deleted_keys)
     }
 
     fn scan(&self, branch: &dyn Branch, request: ScanRequest) -> Result<BoxStream<'static, Result<Row>>> {
@@ -459,7 +486,7 @@ impl MemberStore {
     }
 }
 
-fn table(id: RelationId, group: &str, declares_key: bool) -> Arc<Table> {
+fn log_table(id: RelationId, group: &str, declares_key: bool) -> Arc<Table> {
     let columns = [("kind", SqlType::Int8), ("a", SqlType::Int8), ("b", SqlType::Int8), ("body", SqlType::Bytea)];
     let column = |((name, ty), id): ((&str, SqlType), u16)| Column {
         id: ColumnId(id),
@@ -487,26 +514,26 @@ fn table(id: RelationId, group: &str, declares_key: bool) -> Arc<Table> {
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: OnReplicaDown::Refuse,
-        splitting: Default::default(),
+        repartitioning: Default::default(),
     })
 }
 
-fn key(kind: Kind, a: u64, b: u64) -> Vec<Value> {
+fn key(kind: RowKind, a: u64, b: u64) -> Vec<Value> {
     [kind as u64, a, b].map(|part| Value::Int8(part.cast_signed())).into()
 }
 
-fn row(kind: Kind, a: u64, b: u64, body: Vec<u8>) -> Row {
+fn row(kind: RowKind, a: u64, b: u64, body: Vec<u8>) -> Row {
     let mut row = key(kind, a, b);
     row.push(Value::Bytea(body));
     row
 }
 
-fn number(row: &[Value], at: usize) -> u64 {
-    row[at].as_i64().unwrap_or_default().cast_unsigned()
+fn integer_column(row: &[Value], position: usize) -> u64 {
+    row[position].as_i64().unwrap_or_default().cast_unsigned()
 }
 
 fn marker_from_key(key: &[Value]) -> CommitMarker {
-    CommitMarker { epoch: number(key, 1), number: number(key, 2) }
+    CommitMarker { epoch: integer_column(key, 1), number: integer_column(key, 2) }
 }
 
 fn body(row: &Row) -> &[u8] {
@@ -516,16 +543,16 @@ fn body(row: &Row) -> &[u8] {
     }
 }
 
-fn kind_range(kind: Kind) -> KeyRange {
+fn kind_range(kind: RowKind) -> KeyRange {
     KeyRange::prefix(key(kind, 0, 0)[..1].to_vec())
 }
 
 fn batches(first: Index, last: Index) -> KeyRange {
-    let [lower, upper] = [first, last].map(|index| Bound::Included(key(Kind::Batch, index, 0)[..2].to_vec()));
+    let [lower, upper] = [first, last].map(|index| Bound::Included(key(RowKind::Batch, index, 0)[..2].to_vec()));
     KeyRange { lower, upper }
 }
 
-fn keys(range: KeyRange) -> ScanRequest {
+fn scan_keys(range: KeyRange) -> ScanRequest {
     ScanRequest { columns: vec![0, 1, 2], ..scan_full_rows(range) }
 }
 
@@ -542,7 +569,7 @@ fn missing_table_error() -> Error {
 }
 
 /// Returns the error for a member whose tables are in the same location as another owner's.
-pub(super) fn shared_location_error(whom: &str) -> Error {
-    Error::new(ErrorKind::DuplicateTable, format!("site stores its tables in the same location as {whom}"))
+pub(super) fn shared_location_error(other_owner: &str) -> Error {
+    Error::new(ErrorKind::DuplicateTable, format!("site stores its tables in the same location as {other_owner}"))
         .hint("Each member needs its own server. Atoll clusters that share a server each need their own \"schema\".")
 }

@@ -6,7 +6,7 @@ use super::driver::{Driver, DriverState, MemberState, unavailable};
 use super::epochs::Epochs;
 use super::leader::LeaderSlot;
 use super::member::Member;
-use super::repair::{self, Recovery};
+use super::repair::{self, LossRecovery};
 use super::rollback::{RollbackDetector, Watermarks};
 use super::{MemberSites, Roster, election, replicate, roster};
 use crate::term::Term;
@@ -29,7 +29,7 @@ const RESTART_BACKOFF: Backoff =
 
 /// The parts of the node that a driver uses.
 #[derive(Clone)]
-pub(crate) struct Setting {
+pub(crate) struct DriverContext {
     pub(crate) sites: Weak<dyn MemberSites>,
     pub(crate) home: Arc<dyn Site>,
     pub(crate) term: Option<Arc<Term>>,
@@ -46,13 +46,13 @@ pub(super) struct DriverSetup {
     pub(super) members: Vec<SiteId>,
     pub(super) leader_slot: Arc<LeaderSlot>,
     catalog: Arc<Catalog>,
-    node: Setting,
+    node: DriverContext,
 }
 
 impl DriverSetup {
     /// Builds the configuration for a group in `catalog`.
     pub(super) fn new(
-        node: Setting,
+        node: DriverContext,
         catalog: Arc<Catalog>,
         group: SiteId,
         leader_slot: Arc<LeaderSlot>,
@@ -77,7 +77,7 @@ impl DriverSetup {
     }
 
     /// Opens dedicated connections to a member.
-    pub(super) fn open(&self, member: SiteId) -> Result<Arc<Member>> {
+    pub(super) fn open_member(&self, member: SiteId) -> Result<Arc<Member>> {
         let missing_site = || unavailable(&self.group.name, format!("its member {member} is no longer a site"));
         let (definition, sites) = (
             self.catalog.sites.get(&member).ok_or_else(missing_site)?,
@@ -88,8 +88,8 @@ impl DriverSetup {
 
     /// Returns true if a member is in this process and therefore stops together with the driver.
     pub(super) fn is_local(&self, member: SiteId) -> bool {
-        let is_here = |site: &Arc<Definition>| site.node().is_none_or(|node| node == self.node.me.node);
-        self.catalog.sites.get(&member).is_some_and(|site| site.engine == SiteEngine::Embedded && is_here(site))
+        let is_on_this_node = |site: &Arc<Definition>| site.node().is_none_or(|node| node == self.node.me.node);
+        self.catalog.sites.get(&member).is_some_and(|site| site.engine == SiteEngine::Embedded && is_on_this_node(site))
     }
 
     pub(super) fn is_in_cluster(&self) -> bool {
@@ -98,26 +98,26 @@ impl DriverSetup {
 
     /// Checks that this node's lease is valid, so that no other node can be driving the group.
     pub(super) fn check_lease(&self) -> Result<()> {
-        self.node.term.as_ref().map_or(Ok(()), |term| term.check())
+        self.node.term.as_ref().map_or(Ok(()), |term| term.check_lease())
     }
 
     /// Returns the driver's members in the order of the definition, followed by those that are leaving.
     pub(super) fn ordered_members<'a>(&self, state: &'a DriverState) -> Vec<&'a MemberState> {
-        let mut known: Vec<&MemberState> = state.members_where(|_| true).collect();
-        known.sort_by_key(|member_state| {
+        let mut members: Vec<&MemberState> = state.members_where(|_| true).collect();
+        members.sort_by_key(|member_state| {
             self.members.iter().position(|member| *member == member_state.member.id()).unwrap_or(usize::MAX)
         });
-        known
+        members
     }
 
-    pub(super) fn rule(&self) -> QuorumConfig {
+    pub(super) fn quorum_config(&self) -> QuorumConfig {
         QuorumConfig {
             members: self.members.iter().copied().collect(),
             failures: self.options.quorum.size(self.members.len()) - 1,
         }
     }
 
-    pub(super) async fn home(&self) -> Result<Arc<dyn Branch>> {
+    pub(super) async fn begin_home_branch(&self) -> Result<Arc<dyn Branch>> {
         if let Some(term) = &self.node.term {
             term.links().wait_until_caught_up().await?;
         }
@@ -135,12 +135,12 @@ pub(super) struct SupervisedGroup {
     pub(super) requested_leader: watch::Sender<Option<SiteId>>,
     pub(super) stopped: CancellationToken,
     /// Held while the roster is read or stored.
-    pub(super) roster: Arc<tokio::sync::Mutex<()>>,
+    pub(super) roster_lock: Arc<tokio::sync::Mutex<()>>,
     pub(super) epochs: Arc<Epochs>,
     /// The latest committed catalog. A [`DriverSetup`] holds the catalog in which the group's definition last changed.
     pub(super) latest_catalog: Mutex<Arc<Catalog>>,
     /// An operator's acceptance of data loss, which the next driver applies.
-    pub(super) recovery: Mutex<Option<Recovery>>,
+    pub(super) recovery: Mutex<Option<LossRecovery>>,
     /// The reason why the group must not serve although its members are reachable.
     pub(super) blocked: Mutex<Option<Error>>,
 }
@@ -158,7 +158,7 @@ impl SupervisedGroup {
         self.latest_catalog.lock().clone()
     }
 
-    pub(super) fn blocked_by(&self) -> Option<Error> {
+    pub(super) fn blocking_error(&self) -> Option<Error> {
         self.blocked.lock().clone()
     }
 
@@ -208,7 +208,7 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, leader_slot: Arc<LeaderSlot
         let (mut watermarks, mut failures, mut last_cause) = (Watermarks::new(), 0_u32, String::new());
         loop {
             let Some(setup) = setups.borrow_and_update().clone() else { return };
-            let (epoch, stop_token) = (group.epochs.next(setup.node.me.run), group.stopped.child_token());
+            let (epoch, stop_token) = (group.epochs.next(setup.node.me.number), group.stopped.child_token());
             let _cancel_guard = stop_token.clone().drop_guard();
             let changed = async {
                 let _ = setups.changed().await;
@@ -254,9 +254,9 @@ async fn drive(
     let recovery = group.recovery.lock().take();
     let started = match recovery {
         None => start(group, &setup, epoch, stop_token, watermarks, None).await,
-        Some(Recovery { survivor, done }) => {
+        Some(LossRecovery { survivor, result_sender }) => {
             let started = start_after_loss(group, &setup, epoch, stop_token, watermarks, survivor).await;
-            let _ = done.send(started.clone().map(drop));
+            let _ = result_sender.send(started.clone().map(drop));
             started
         }
     };
@@ -318,10 +318,14 @@ async fn start(
         return Err(error);
     }
     group.unblock();
-    let wanted = setup.rule();
-    let members =
-        roster.rule.members.union(&wanted.members).map(|member| setup.open(*member)).collect::<Result<Vec<_>>>()?;
-    let log = group::Driver::new(epoch, roster.rule.clone(), wanted);
+    let target_config = setup.quorum_config();
+    let members = roster
+        .quorum_config
+        .members
+        .union(&target_config.members)
+        .map(|member| setup.open_member(*member))
+        .collect::<Result<Vec<_>>>()?;
+    let log = group::Driver::new(epoch, roster.quorum_config.clone(), target_config);
     let rollbacks = RollbackDetector::new(&roster, watermarks, survivor);
     let driver = Driver::new(setup.clone(), log, members, stop_token, group.epochs.clone(), rollbacks);
     *group.driver.lock() = Ok(driver.clone());
@@ -330,7 +334,7 @@ async fn start(
 
 /// Explains why a driver ended although none of its tasks failed.
 fn end_cause(driver: &Driver) -> Error {
-    match driver.with_state(|state| state.fenced_at.clone()) {
+    match driver.with_state(|state| state.fenced_by.clone()) {
         Some(member) => driver.unavailable(format!(
             "member \"{member}\" has promised a later epoch: another server drives the group, or the data directory \
              was restored"
@@ -341,10 +345,10 @@ fn end_cause(driver: &Driver) -> Error {
 
 /// Runs a driver's tasks until it stops or one of them fails.
 async fn run_tasks(group: &Arc<SupervisedGroup>, driver: &Arc<Driver>, roster: Roster) -> Result<()> {
-    let Roster { left, watermarks, reconcile, .. } = roster;
+    let Roster { former_members, watermarks, reconcile, .. } = roster;
     let ids: Vec<SiteId> = driver.with_state(|state| state.members.keys().copied().collect());
     let mut tasks = JoinSet::new();
-    for id in left.into_iter().filter(|id| !ids.contains(id)) {
+    for id in former_members.into_iter().filter(|id| !ids.contains(id)) {
         tasks.spawn(roster::retire_member(group.clone(), driver.clone(), id));
     }
     for id in ids {
@@ -356,10 +360,10 @@ async fn run_tasks(group: &Arc<SupervisedGroup>, driver: &Arc<Driver>, roster: R
     }
     tasks.spawn(election::run(group.clone(), driver.clone(), reconcile));
     tasks.spawn(roster::persist_watermarks(group.clone(), driver.clone(), watermarks));
-    tasks.spawn(roster::change_rule(group.clone(), driver.clone()));
+    tasks.spawn(roster::change_quorum_config(group.clone(), driver.clone()));
     let first_failure = async {
-        while let Some(ended) = tasks.join_next().await {
-            ended.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))?;
+        while let Some(result) = tasks.join_next().await {
+            result.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))?;
         }
         Ok(())
     };

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the state objects of replicas and nodes are carried over from one layout to the next.
 
-use super::links::Link;
+use super::links::PeerLink;
 use super::{LeaderlessReplicaId, unavailable};
 use atoll_model::leaderless::ReplicaProgress;
 use atoll_model::{Catalog, Fragment, FragmentId, LeaderlessOptions, NodeId, Result, SiteEngine, SiteId, Table};
@@ -19,9 +19,9 @@ pub(super) struct Layout {
     pub(super) catalog: Option<Arc<Catalog>>,
     pub(super) fragments: HashMap<FragmentId, LeaderlessFragment>,
     /// State for each pair of leaderless fragment and local site, whether or not the site has a replica.
-    pub(super) locals: HashMap<LeaderlessReplicaId, Arc<LocalReplica>>,
+    pub(super) local_replicas: HashMap<LeaderlessReplicaId, Arc<LocalReplica>>,
     /// Links to the nodes of remote sites. Empty while there are no leaderless fragments.
-    pub(super) links: HashMap<NodeId, Arc<Link>>,
+    pub(super) links: HashMap<NodeId, Arc<PeerLink>>,
     /// All embedded sites, each with its node, or `None` if it is local.
     nodes: BTreeMap<SiteId, Option<NodeId>>,
 }
@@ -51,9 +51,9 @@ pub(super) struct LocalReplica {
 /// State retained between maintenance steps of a replica.
 #[derive(Default)]
 pub(super) struct MaintenanceState {
-    pub(super) floor: GcTracker,
+    pub(super) gc_tracker: GcTracker,
     /// The replicas from which the garbage collection floor was computed.
-    pub(super) floor_replicas: Vec<SiteId>,
+    pub(super) gc_replicas: Vec<SiteId>,
     /// Time of the last garbage collection check.
     pub(super) last_check: Option<Instant>,
     /// Time of the last failure.
@@ -62,7 +62,7 @@ pub(super) struct MaintenanceState {
 
 impl Layout {
     /// Builds the layout for a newer catalog. `me` is `None` on a standalone server.
-    pub(super) fn next(&self, catalog: &Arc<Catalog>, me: Option<NodeId>) -> Layout {
+    pub(super) fn for_catalog(&self, catalog: &Arc<Catalog>, me: Option<NodeId>) -> Layout {
         let embedded = catalog.sites.values().filter(|site| site.engine == SiteEngine::Embedded);
         let nodes =
             embedded.map(|site| (site.id, site.node().filter(|node| me.is_some_and(|me| me != *node)))).collect();
@@ -82,7 +82,8 @@ impl Layout {
                 continue;
             }
             for id in next.fragments.keys().map(|fragment| (*fragment, *site)) {
-                next.locals.insert(id, self.locals.get(&id).cloned().unwrap_or_else(|| LocalReplica::new(*site)));
+                next.local_replicas
+                    .insert(id, self.local_replicas.get(&id).cloned().unwrap_or_else(|| LocalReplica::new(*site)));
             }
         }
         next
@@ -101,7 +102,7 @@ impl Layout {
         self.nodes.get(&site).copied().flatten()
     }
 
-    pub(super) fn link_to(&self, site: SiteId) -> Option<&Arc<Link>> {
+    pub(super) fn link_to(&self, site: SiteId) -> Option<&Arc<PeerLink>> {
         self.links.get(&self.node_of(site)?)
     }
 
@@ -114,7 +115,7 @@ impl Layout {
         self.catalog.as_ref().map_or_else(String::new, |catalog| catalog.site_name(site))
     }
 
-    pub(super) fn names(&self, sites: impl IntoIterator<Item = SiteId>) -> String {
+    pub(super) fn site_names(&self, sites: impl IntoIterator<Item = SiteId>) -> String {
         sites.into_iter().map(|site| self.name_of(site)).collect::<Vec<_>>().join(", ")
     }
 
@@ -123,8 +124,8 @@ impl Layout {
     /// # Errors
     /// `SiteUnavailable` if the replica is not in this layout, because the requester has a different catalog.
     pub(super) fn local(&self, id: LeaderlessReplicaId) -> Result<(&LeaderlessFragment, &Arc<LocalReplica>)> {
-        let found = self.fragments.get(&id.0).zip(self.locals.get(&id));
-        found.ok_or_else(|| unavailable("leaderless table is not in the current catalog of the requested node"))
+        let entry = self.fragments.get(&id.0).zip(self.local_replicas.get(&id));
+        entry.ok_or_else(|| unavailable("leaderless table is not in the current catalog of the requested node"))
     }
 }
 
@@ -143,7 +144,7 @@ impl LeaderlessFragment {
 
     /// Returns a site's allocation status for this fragment. A stale replica counts as unallocated, because it must be
     /// rebuilt before it serves again.
-    pub(super) fn place(&self, site: SiteId) -> AllocationStatus {
+    pub(super) fn allocation_status(&self, site: SiteId) -> AllocationStatus {
         match self.fragment() {
             fragment if fragment.replicas.contains(&site) => AllocationStatus::Serving,
             fragment if fragment.joining.contains_key(&site) => AllocationStatus::Joining,

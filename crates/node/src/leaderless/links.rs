@@ -34,7 +34,7 @@ const MAX_CLOCK_SKEW_MICROS: i64 = 24 * 3600 * 1_000_000;
 
 /// The observed state of another node.
 #[derive(Default)]
-pub(super) struct Link(watch::Sender<LinkState>);
+pub(super) struct PeerLink(watch::Sender<LinkState>);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct LinkState {
@@ -44,7 +44,7 @@ struct LinkState {
     clock_offset: Option<i64>,
 }
 
-impl Link {
+impl PeerLink {
     pub(super) fn is_up(&self) -> bool {
         self.0.borrow().is_up != Some(false)
     }
@@ -57,23 +57,30 @@ impl Link {
 }
 
 /// Sends progress reports to a node until it has no sites left.
-pub(super) async fn run(replicator: Weak<Replicator>, node: NodeId, link: Arc<Link>, mut changed: watch::Receiver<()>) {
+pub(super) async fn run(
+    replicator: Weak<Replicator>,
+    node: NodeId,
+    link: Arc<PeerLink>,
+    mut changed: watch::Receiver<()>,
+) {
     let (mut reported, mut last_full_report) = (HashMap::new(), None::<Instant>);
     loop {
         let Some(replicator) = replicator.upgrade() else { return };
         let layout = replicator.layout.load_full();
-        if !layout.links.get(&node).is_some_and(|known| Arc::ptr_eq(known, &link)) {
+        if !layout.links.get(&node).is_some_and(|current| Arc::ptr_eq(current, &link)) {
             return;
         }
         changed.mark_unchanged();
-        let is_full_report = last_full_report.is_none_or(|at| at.elapsed() > FULL_REPORT_INTERVAL);
-        let now: HashMap<LeaderlessReplicaId, ReplicaProgress> = replicator.progress_reports(&layout).collect();
-        let report = now.iter().filter(|(id, standing)| is_full_report || reported.get(*id) != Some(*standing));
-        let report = LeaderlessRequest::ReportProgress(report.map(|(id, standing)| (*id, standing.clone())).collect());
+        let is_full_report = last_full_report.is_none_or(|reported_at| reported_at.elapsed() > FULL_REPORT_INTERVAL);
+        let current_progress: HashMap<LeaderlessReplicaId, ReplicaProgress> =
+            replicator.progress_reports(&layout).collect();
+        let report =
+            current_progress.iter().filter(|(id, progress)| is_full_report || reported.get(*id) != Some(*progress));
+        let report = LeaderlessRequest::ReportProgress(report.map(|(id, progress)| (*id, progress.clone())).collect());
         let response = replicator.call::<i64>(node, &report, REPORT_TIMEOUT).await;
         last_full_report =
             if is_full_report { Some(Instant::now()) } else { last_full_report }.filter(|_| response.is_ok());
-        reported = now;
+        reported = current_progress;
         let clock_offset = response
             .as_ref()
             .ok()
@@ -95,25 +102,27 @@ impl Replicator {
     /// Returns the progress of each local replica and potential stand-in. Data left behind by a replica that has moved
     /// to another site is not reported.
     fn progress_reports(&self, layout: &Layout) -> impl Iterator<Item = (LeaderlessReplicaId, ReplicaProgress)> {
-        layout.locals.keys().filter_map(|id| {
-            let (placed, local) = layout.local(*id).ok()?;
-            let standing = self.local_progress(placed, local).ok()?;
-            if placed.place(id.1) != AllocationStatus::Unallocated || standing.role == ReplicaRole::StandIn {
-                return Some((*id, standing));
+        layout.local_replicas.keys().filter_map(|id| {
+            let (fragment_info, local) = layout.local(*id).ok()?;
+            let progress = self.local_progress(fragment_info, local).ok()?;
+            if fragment_info.allocation_status(id.1) != AllocationStatus::Unallocated
+                || progress.role == ReplicaRole::StandIn
+            {
+                return Some((*id, progress));
             }
-            placed.options.sloppy_quorum.then(|| (*id, ReplicaProgress::default()))
+            fragment_info.options.sloppy_quorum.then(|| (*id, ReplicaProgress::default()))
         })
     }
 
     /// Records the progress that another node has reported for its replicas.
-    pub(super) fn record_remote_progress(&self, standings: Vec<(LeaderlessReplicaId, ReplicaProgress)>) {
+    pub(super) fn record_remote_progress(&self, reports: Vec<(LeaderlessReplicaId, ReplicaProgress)>) {
         let (layout, mut remote_progress) = (self.layout.load(), self.remote_progress.write());
         let is_known =
             |(fragment, site): &LeaderlessReplicaId| layout.fragments.contains_key(fragment) && layout.has_site(*site);
         let mut has_changed = false;
-        for (id, standing) in standings.into_iter().filter(|(id, _)| is_known(id)) {
-            has_changed |= remote_progress.get(&id) != Some(&standing);
-            remote_progress.insert(id, standing);
+        for (id, progress) in reports.into_iter().filter(|(id, _)| is_known(id)) {
+            has_changed |= remote_progress.get(&id) != Some(&progress);
+            remote_progress.insert(id, progress);
         }
         if has_changed {
             self.remote_changed.send_replace(());
@@ -127,21 +136,21 @@ impl Replicator {
     /// `NotInPrerequisiteState` if the clock is too far ahead.
     pub(crate) async fn check_clock(&self, site: SiteId) -> Result<()> {
         let layout = self.layout.load_full();
-        let mut clocks = vec![0];
+        let mut offsets = vec![0];
         for link in layout.links.values() {
             if link.0.borrow().is_up.is_none() {
                 // The link owns the sender, so this wait ends when the first request completes.
                 let _ = timeout(REPORT_TIMEOUT, link.0.subscribe().wait_for(|state| state.is_up.is_some())).await;
             }
-            clocks.extend(link.0.borrow().clock_offset);
+            offsets.extend(link.0.borrow().clock_offset);
         }
-        clocks.sort_unstable();
-        let own = layout.link_to(site).and_then(|link| link.0.borrow().clock_offset).unwrap_or(0);
-        let ahead = own.saturating_sub(clocks[(clocks.len() - 1) / 2]);
-        if ahead <= MAX_CLOCK_SKEW_MICROS {
+        offsets.sort_unstable();
+        let site_offset = layout.link_to(site).and_then(|link| link.0.borrow().clock_offset).unwrap_or(0);
+        let skew = site_offset.saturating_sub(offsets[(offsets.len() - 1) / 2]);
+        if skew <= MAX_CLOCK_SKEW_MICROS {
             return Ok(());
         }
-        let (name, hours) = (layout.name_of(site), ahead / 3_600_000_000);
+        let (name, hours) = (layout.name_of(site), skew / 3_600_000_000);
         let message = format!("the clock of site \"{name}\" is {hours} hours ahead of the other nodes");
         Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
             .detail("Its writes to a leaderless table would win all conflicts until the other clocks catch up.")

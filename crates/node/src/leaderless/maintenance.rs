@@ -35,14 +35,15 @@ pub(super) async fn run(
     loop {
         let Some(replicator) = replicator.upgrade() else { return };
         let layout = replicator.layout.load_full();
-        for (id, local) in &layout.locals {
+        for (id, local) in &layout.local_replicas {
             let (Some(fragment_info), Ok(mut maintenance)) =
                 (layout.fragments.get(&id.0), local.maintenance.clone().try_lock_owned())
             else {
                 continue;
             };
-            let is_due = |last: Option<Instant>| last.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL);
-            let gc_due = is_due(maintenance.last_check) && fragment_info.place(id.1) != AllocationStatus::Unallocated;
+            let is_due = |last: Option<Instant>| last.is_none_or(|time| time.elapsed() >= CHECK_INTERVAL);
+            let gc_due = is_due(maintenance.last_check)
+                && fragment_info.allocation_status(id.1) != AllocationStatus::Unallocated;
             if !is_due(maintenance.last_failure)
                 || !(gc_due || replicator.next_action(&layout, fragment_info, local).is_ok_and(|n| n.is_some()))
             {
@@ -70,10 +71,10 @@ pub(super) async fn run(
 }
 
 /// Logs the failure of a background step, which will be retried.
-pub(super) fn log_failure(at: &Replica, outcome: Result<()>) {
+pub(super) fn log_failure(replica: &Replica, outcome: Result<()>) {
     use ErrorKind::{AdminShutdown, Deadlock, LockTimeout, SerializationFailure, SiteUnavailable};
     let Err(error) = outcome else { return };
-    let (table, fragment) = (&at.table.name, at.fragment);
+    let (table, fragment) = (&replica.table.name, replica.fragment);
     if matches!(error.kind(), SiteUnavailable | SerializationFailure | LockTimeout | Deadlock | AdminShutdown) {
         tracing::debug!(table, %fragment, %error, "replication of a leaderless table is delayed");
     } else {
@@ -91,16 +92,18 @@ pub(super) async fn expire(replicator: Weak<Replicator>) {
         tables.sort_unstable();
         tables.dedup();
         for site in layout.sites().filter(|site| layout.node_of(*site).is_none()) {
-            let mut shared = HashMap::new();
+            let mut replicated_until = HashMap::new();
             for (fragment, fragment_info) in layout
                 .fragments
                 .iter()
-                .filter(|(_, fragment_info)| fragment_info.place(site) != AllocationStatus::Unallocated)
+                .filter(|(_, fragment_info)| fragment_info.allocation_status(site) != AllocationStatus::Unallocated)
             {
                 let Ok((_, local)) = layout.local((fragment_info.id(), site)) else { continue };
-                shared.extend(local.maintenance.lock().await.floor.replicated_until().map(|until| (*fragment, until)));
+                replicated_until.extend(
+                    local.maintenance.lock().await.gc_tracker.replicated_until().map(|until| (*fragment, until)),
+                );
             }
-            if let Err(error) = replicator.store.expire(site, &tables, &shared).await {
+            if let Err(error) = replicator.store.expire(site, &tables, &replicated_until).await {
                 tracing::warn!(%error, "could not remove expired records of leaderless tables");
             }
         }
@@ -117,12 +120,12 @@ impl Replicator {
         // Read the other replicas first, so that none can appear to have more of this site's writes than the site
         // itself.
         let mut others = self.other_replicas(layout, fragment_info, local.site);
-        let own = self.local_progress(fragment_info, local)?;
-        if own.role == ReplicaRole::Void {
+        let own_progress = self.local_progress(fragment_info, local)?;
+        if own_progress.role == ReplicaRole::Invalid {
             // The topology does not restrict a rebuild.
-            others.iter_mut().for_each(|other| other.is_followed = layout.is_up(other.site));
+            others.iter_mut().for_each(|other| other.can_pull_from = layout.is_up(other.site));
         }
-        Ok(next_sync_action(local.site, fragment_info.place(local.site), &own, &others))
+        Ok(next_sync_action(local.site, fragment_info.allocation_status(local.site), &own_progress, &others))
     }
 
     async fn maintain(
@@ -135,20 +138,20 @@ impl Replicator {
     ) -> Result<()> {
         self.register_base_rows(fragment_info, local).await?;
         // Collect garbage even if this fails, because a replica that cannot pull from a peer must still bound its log.
-        let followed = match self.next_action(layout, fragment_info, local)? {
+        let result = match self.next_action(layout, fragment_info, local)? {
             Some(SyncAction::Pull(source, TransferRequest::Everything))
-                if fragment_info.place(local.site) == AllocationStatus::Serving =>
+                if fragment_info.allocation_status(local.site) == AllocationStatus::Serving =>
             {
                 self.rebuild(layout, fragment_info, local, source).await
             }
-            Some(next) => self.perform_action(layout, fragment_info, local, next).await,
+            Some(action) => self.perform_action(layout, fragment_info, local, action).await,
             None => Ok(()),
         };
         if gc_due {
             maintenance.last_check = Some(Instant::now());
             self.collect_garbage(layout, fragment_info, local, maintenance).await?;
         }
-        followed
+        result
     }
 
     /// Performs a replication action. The caller must hold the replica's maintenance lock.
@@ -157,22 +160,22 @@ impl Replicator {
         layout: &Layout,
         fragment_info: &LeaderlessFragment,
         local: &LocalReplica,
-        next: SyncAction,
+        action: SyncAction,
     ) -> Result<()> {
-        let at = fragment_info.replica(local.site);
-        let outcome = match next {
+        let replica = fragment_info.replica(local.site);
+        let outcome = match action {
             SyncAction::Pull(source, request) => self.pull(layout, fragment_info, local, source, request).await,
-            SyncAction::MarkVoid => self.mark_void(&at).await,
-            SyncAction::Discard => self.store.discard(&at).await,
+            SyncAction::MarkInvalid => self.mark_void(&replica).await,
+            SyncAction::Discard => self.store.discard(&replica).await,
         };
         self.changed.send_replace(());
         outcome
     }
 
-    pub(super) async fn mark_void(&self, at: &Replica) -> Result<()> {
-        let (table, fragment) = (&at.table.name, at.fragment);
+    pub(super) async fn mark_void(&self, replica: &Replica) -> Result<()> {
+        let (table, fragment) = (&replica.table.name, replica.fragment);
         tracing::warn!(table, %fragment, "a replica has lost writes that others have, possibly after a restore; rebuilding it");
-        self.store.mark_void(at).await
+        self.store.mark_invalid(replica).await
     }
 
     async fn collect_garbage(
@@ -182,14 +185,14 @@ impl Replicator {
         local: &LocalReplica,
         maintenance: &mut MaintenanceState,
     ) -> Result<()> {
-        let (own, at) = self.local_progress_with_time(fragment_info, local)?;
+        let (own_progress, store_time) = self.local_progress_with_time(fragment_info, local)?;
         let replicas: Vec<_> = fragment_info.fragment().written_replicas().collect();
-        let is_whole = fragment_info.place(local.site).is_complete(own.role);
-        if !is_whole || replicas != maintenance.floor_replicas {
-            maintenance.floor.reset();
-            maintenance.floor_replicas = replicas;
+        let is_complete = fragment_info.allocation_status(local.site).is_complete(own_progress.role);
+        if !is_complete || replicas != maintenance.gc_replicas {
+            maintenance.gc_tracker.reset();
+            maintenance.gc_replicas = replicas;
         }
-        if !is_whole {
+        if !is_complete {
             return Ok(());
         }
         let (replica, others) =
@@ -198,8 +201,8 @@ impl Replicator {
         // trimming the log.
         for other in &others {
             if let Some(remote) = other.complete_state()
-                && fragment_info.place(local.site) == AllocationStatus::Serving
-                && remote.clock.get(local.site) > own.logged_since.get(local.site)
+                && fragment_info.allocation_status(local.site) == AllocationStatus::Serving
+                && remote.clock.get(local.site) > own_progress.logged_since.get(local.site)
                 && self.store.has_lost(&replica, &remote.clock)?
             {
                 self.mark_void(&replica).await?;
@@ -207,13 +210,13 @@ impl Replicator {
                 return Ok(());
             }
         }
-        let forget = maintenance.floor.step(local.site, &own, at, &others);
-        if forget.deletions.is_none() && own.logged_since.covers(&forget.log) {
+        let gc_request = maintenance.gc_tracker.step(local.site, &own_progress, store_time, &others);
+        if gc_request.deletions.is_none() && own_progress.logged_since.covers(&gc_request.log) {
             return Ok(());
         }
-        let outcome = self.store.collect_garbage(&replica, &forget).await;
+        let outcome = self.store.collect_garbage(&replica, &gc_request).await;
         if !matches!(outcome, Ok(true)) {
-            maintenance.floor.reset();
+            maintenance.gc_tracker.reset();
         }
         outcome.map(drop)
     }

@@ -97,32 +97,34 @@ impl Replicator {
     /// Switches to `catalog` if it is newer than the current one.
     pub fn apply_catalog(&self, catalog: &Arc<Catalog>) {
         let _guard = self.layout_lock.lock();
-        let before = self.layout.load_full();
-        let is_needed = before.catalog.is_some() || catalog.tables.values().any(|table| table.leaderless().is_some());
-        if !is_needed || before.catalog.as_ref().is_some_and(|known| known.version >= catalog.version) {
+        let previous = self.layout.load_full();
+        let is_needed = previous.catalog.is_some() || catalog.tables.values().any(|table| table.leaderless().is_some());
+        if !is_needed || previous.catalog.as_ref().is_some_and(|current| current.version >= catalog.version) {
             return;
         }
-        let layout = Arc::new(before.next(catalog, self.peers.as_ref().map(|peers| peers.me)));
+        let layout = Arc::new(previous.for_catalog(catalog, self.peers.as_ref().map(|peers| peers.me)));
         self.layout.store(layout.clone());
         self.remote_progress
             .write()
             .retain(|(fragment, site), _| layout.fragments.contains_key(fragment) && layout.has_site(*site));
-        if before.catalog.is_none() {
+        if previous.catalog.is_none() {
             self.spawn(maintenance::run(self.this.clone(), self.changed.subscribe(), self.remote_changed.subscribe()));
             self.spawn(maintenance::expire(self.this.clone()));
         }
-        for (node, link) in layout.links.iter().filter(|(node, _)| !before.links.contains_key(node)) {
+        for (node, link) in layout.links.iter().filter(|(node, _)| !previous.links.contains_key(node)) {
             self.spawn(links::run(self.this.clone(), *node, link.clone(), self.changed.subscribe()));
         }
-        for (id, local) in before.locals.iter().filter(|(id, _)| !layout.locals.contains_key(id)) {
+        for (id, local) in previous.local_replicas.iter().filter(|(id, _)| !layout.local_replicas.contains_key(id)) {
             // Discard stand-ins explicitly. Replicas are purged with their fragment, but the catalog does not list
             // stand-ins.
-            if let Some(placed) =
-                before.fragments.get(&id.0).filter(|placed| placed.place(id.1) == AllocationStatus::Unallocated)
-                && self.local_progress(placed, local).is_ok_and(|standing| standing.role == ReplicaRole::StandIn)
+            if let Some(fragment_info) = previous
+                .fragments
+                .get(&id.0)
+                .filter(|fragment_info| fragment_info.allocation_status(id.1) == AllocationStatus::Unallocated)
+                && self.local_progress(fragment_info, local).is_ok_and(|progress| progress.role == ReplicaRole::StandIn)
             {
-                let (store, at) = (self.store.clone(), placed.replica(id.1));
-                self.spawn(async move { maintenance::log_failure(&at, store.discard(&at).await) });
+                let (store, replica) = (self.store.clone(), fragment_info.replica(id.1));
+                self.spawn(async move { maintenance::log_failure(&replica, store.discard(&replica).await) });
             }
         }
         self.changed.send_replace(());
@@ -132,50 +134,54 @@ impl Replicator {
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(work));
     }
 
-    fn handle(&self) -> Arc<Replicator> {
+    fn to_arc(&self) -> Arc<Replicator> {
         self.this.upgrade().expect("a replicator exists only inside an Arc, from which self is borrowed")
     }
 
     /// Returns the progress of a local replica.
-    fn local_progress(&self, placed: &LeaderlessFragment, local: &LocalReplica) -> Result<ReplicaProgress> {
-        self.local_progress_with_time(placed, local).map(|(standing, _)| standing)
+    fn local_progress(&self, fragment_info: &LeaderlessFragment, local: &LocalReplica) -> Result<ReplicaProgress> {
+        self.local_progress_with_time(fragment_info, local).map(|(progress, _)| progress)
     }
 
     /// Returns the progress of a local replica and the store time at which it was read.
     fn local_progress_with_time(
         &self,
-        placed: &LeaderlessFragment,
+        fragment_info: &LeaderlessFragment,
         local: &LocalReplica,
     ) -> Result<(ReplicaProgress, u64)> {
-        let at = placed.replica(local.site);
-        let changed = self.store.unchanged_since(&at)?;
-        let place = placed.place(local.site);
-        if let Some((_, known)) =
-            local.cached_progress.lock().as_ref().filter(|(was, known)| *was == place && known.1 >= changed)
+        let replica = fragment_info.replica(local.site);
+        let changed = self.store.unchanged_since(&replica)?;
+        let status = fragment_info.allocation_status(local.site);
+        if let Some((_, cached)) = local
+            .cached_progress
+            .lock()
+            .as_ref()
+            .filter(|(cached_status, cached)| *cached_status == status && cached.1 >= changed)
         {
-            return Ok(known.clone());
+            return Ok(cached.clone());
         }
-        let read = self.store.progress(&at)?;
-        *local.cached_progress.lock() = Some((place, read.clone()));
+        let read = self.store.progress(&replica)?;
+        *local.cached_progress.lock() = Some((status, read.clone()));
         Ok(read)
     }
 
     /// Returns the last known progress of a replica, without contacting other nodes.
     fn cached_progress(&self, layout: &Layout, id: LeaderlessReplicaId) -> Option<ReplicaProgress> {
         match layout.local(id) {
-            Ok((placed, local)) => self.local_progress(placed, local).ok(),
+            Ok((fragment_info, local)) => self.local_progress(fragment_info, local).ok(),
             Err(_) => self.remote_progress.read().get(&id).cloned(),
         }
     }
 
     /// Returns the other replicas and stand-ins of a fragment, from the perspective of `site`.
-    fn other_replicas(&self, layout: &Layout, placed: &LeaderlessFragment, site: SiteId) -> Vec<PeerReplica> {
+    fn other_replicas(&self, layout: &Layout, fragment_info: &LeaderlessFragment, site: SiteId) -> Vec<PeerReplica> {
         let other = |other: SiteId| {
-            let (status, state) = (placed.place(other), self.cached_progress(layout, (placed.id(), other)));
-            let is_followed = layout.is_up(other) && placed.replicates(other, site);
-            let counts = status != AllocationStatus::Unallocated
+            let (status, state) =
+                (fragment_info.allocation_status(other), self.cached_progress(layout, (fragment_info.id(), other)));
+            let can_pull_from = layout.is_up(other) && fragment_info.replicates(other, site);
+            let is_relevant = status != AllocationStatus::Unallocated
                 || state.as_ref().is_some_and(|s| s.role == ReplicaRole::StandIn);
-            counts.then_some(PeerReplica { site: other, status, state, is_followed })
+            is_relevant.then_some(PeerReplica { site: other, status, state, can_pull_from })
         };
         layout.sites().filter(|other| *other != site).filter_map(other).collect()
     }

@@ -49,7 +49,7 @@ impl Replicator {
     /// Returns true unless a replica is known to be down or stale.
     fn is_usable(&self, layout: &Layout, replica: LeaderlessReplicaId) -> bool {
         layout.is_up(replica.1)
-            && self.cached_progress(layout, replica).is_none_or(|progress| progress.role != ReplicaRole::Void)
+            && self.cached_progress(layout, replica).is_none_or(|progress| progress.role != ReplicaRole::Invalid)
     }
 
     /// Returns the last known progress of a replica, without contacting other nodes.
@@ -63,7 +63,8 @@ impl Replicator {
     /// `SiteUnavailable` if it is.
     pub(crate) fn check_not_void(&self, replica: LeaderlessReplicaId) -> Result<()> {
         let layout = self.layout.load();
-        let is_void = self.cached_progress(&layout, replica).is_some_and(|progress| progress.role == ReplicaRole::Void);
+        let is_void =
+            self.cached_progress(&layout, replica).is_some_and(|progress| progress.role == ReplicaRole::Invalid);
         layout
             .fragments
             .get(&replica.0)
@@ -75,13 +76,13 @@ impl Replicator {
     /// or split, because its replicas had converged by then.
     pub(crate) fn is_fully_replicated(&self, fragment: FragmentId, clock: &Clock) -> bool {
         let layout = self.layout.load();
-        let has =
+        let covers_clock =
             |site: &SiteId| self.cached_progress(&layout, (fragment, *site)).is_some_and(|s| s.clock.covers(clock));
         clock.is_empty()
             || layout
                 .fragments
                 .get(&fragment)
-                .is_none_or(|fragment_info| fragment_info.fragment().replicas.iter().all(has))
+                .is_none_or(|fragment_info| fragment_info.fragment().replicas.iter().all(covers_clock))
     }
 
     /// Signals that a transaction has written to a local replica.
@@ -100,12 +101,12 @@ impl Replicator {
         }
         let (fragment_info, local) = layout.local(replica)?;
         if self.may_have_base_rows(fragment_info, local)
-            && let Ok(_work) = timeout(Duration::from_secs(1), local.maintenance.lock()).await
+            && let Ok(_guard) = timeout(Duration::from_secs(1), local.maintenance.lock()).await
         {
             self.register_base_rows(fragment_info, local).await?;
         }
         let progress = self.local_progress(fragment_info, local)?;
-        if fragment_info.place(replica.1).is_complete(progress.role) {
+        if fragment_info.allocation_status(replica.1).is_complete(progress.role) {
             Ok(progress)
         } else {
             Err(incomplete_replica_error(&layout, fragment_info, replica.1))
@@ -117,21 +118,24 @@ impl Replicator {
     ///
     /// # Errors
     /// `SiteUnavailable` if there is no read quorum or the replica cannot catch up.
-    pub(crate) async fn catch_up(&self, replica: LeaderlessReplicaId, seen: Clock) -> Result<Option<ReplicaProgress>> {
+    pub(crate) async fn catch_up(
+        &self,
+        replica: LeaderlessReplicaId,
+        session_clock: Clock,
+    ) -> Result<Option<ReplicaProgress>> {
         let layout = self.layout.load_full();
         let Some(fragment_info) = layout.fragments.get(&replica.0) else { return Ok(None) };
         self.check_not_void(replica)?;
-        let (mut required, mut sources, quorum) = (seen, vec![], fragment_info.options.read_quorum as usize);
+        let (mut required, mut sources, quorum) = (session_clock, vec![], fragment_info.options.read_quorum as usize);
         let others = fragment_info.fragment().replicas.iter().copied().filter(|site| *site != replica.1 && quorum > 1);
-        let request_from = |site| async move { (site, self.fetch_progress((replica.0, site)).await) };
+        let send_request = |site| async move { (site, self.fetch_progress((replica.0, site)).await) };
         let mut pending: FuturesUnordered<_> =
-            others.clone().filter(|site| layout.is_up(*site)).map(request_from).collect();
+            others.clone().filter(|site| layout.is_up(*site)).map(send_request).collect();
         while sources.len() + 1 < quorum {
             let Some((site, response)) = pending.next().await else {
-                let silent = layout.names(others.filter(|site| !sources.contains(site)));
-                return Err(
-                    no_quorum_error(fragment_info, "read_quorum", quorum).detail(format!("No response from {silent}."))
-                );
+                let unresponsive = layout.site_names(others.filter(|site| !sources.contains(site)));
+                return Err(no_quorum_error(fragment_info, "read_quorum", quorum)
+                    .detail(format!("No response from {unresponsive}.")));
             };
             if let Ok(progress) = response {
                 required.join(&progress.clock);
@@ -141,7 +145,7 @@ impl Replicator {
         if required.is_empty() {
             return Ok(None);
         }
-        self.advance_replica(CatchUp { replica, required, sources, stands_in: false }).await.map(Some)
+        self.advance_replica(CatchUp { replica, required, sources, is_stand_in: false }).await.map(Some)
     }
 
     /// Checks that enough replicas are reachable for a write on `replica` to reach its quorum.
@@ -155,19 +159,20 @@ impl Replicator {
         else {
             return Ok(());
         };
-        let acks = self.acks(&layout, fragment_info, replica.1);
+        let acks = self.ack_tracker(&layout, fragment_info, replica.1);
         if acks.can_be_met() {
             return Ok(());
         }
-        let down = layout.names(acks.missing().filter(|site| !acks.pending().contains(&(*site, false))));
+        let down = layout.site_names(acks.missing().filter(|site| !acks.pending().contains(&(*site, false))));
         let error = no_quorum_error(fragment_info, "write_quorum", fragment_info.options.write_quorum as usize);
         Err(error.detail(format!("Nothing was written. Unavailable sites: {down}.")))
     }
 
-    fn acks(&self, layout: &Layout, fragment_info: &LeaderlessFragment, origin: SiteId) -> Acks {
-        let copies = fragment_info.fragment().replicas.iter().filter(|site| **site != origin);
-        let copies: Vec<_> = copies.map(|site| (*site, self.is_usable(layout, (fragment_info.id(), *site)))).collect();
-        let is_spare = |site: &SiteId| {
+    fn ack_tracker(&self, layout: &Layout, fragment_info: &LeaderlessFragment, origin: SiteId) -> Acks {
+        let replicas = fragment_info.fragment().replicas.iter().filter(|site| **site != origin);
+        let replicas: Vec<_> =
+            replicas.map(|site| (*site, self.is_usable(layout, (fragment_info.id(), *site)))).collect();
+        let is_stand_in_candidate = |site: &SiteId| {
             // A site on the same node as a replica would fail together with it, so it is not eligible as a stand-in.
             let shares_node = |replica: SiteId| {
                 replica == *site || (self.peers.is_some() && layout.node_of(replica) == layout.node_of(*site))
@@ -176,11 +181,11 @@ impl Replicator {
                 && layout.is_up(*site)
                 && !fragment_info.fragment().all_replicas().any(shares_node)
         };
-        let mut spare: Vec<SiteId> = layout.sites().filter(is_spare).collect();
+        let mut stand_ins: Vec<SiteId> = layout.sites().filter(is_stand_in_candidate).collect();
         // Choose the same stand-in for a fragment every time, but spread different fragments over the sites.
-        let offset = fragment_info.id().0 as usize % spare.len().max(1);
-        spare.rotate_left(offset);
-        Acks::new(fragment_info.options.write_quorum as usize, origin, &copies, spare)
+        let offset = fragment_info.id().0 as usize % stand_ins.len().max(1);
+        stand_ins.rotate_left(offset);
+        Acks::new(fragment_info.options.write_quorum as usize, origin, &replicas, stand_ins)
     }
 
     /// Waits until a write quorum has the changes of the origin replica up to the clock `required`.
@@ -190,7 +195,7 @@ impl Replicator {
     pub(crate) async fn wait_for_write_quorum(
         &self,
         (fragment, origin): LeaderlessReplicaId,
-        need: Clock,
+        required: Clock,
     ) -> Result<AckCount> {
         let layout = self.layout.load_full();
         let Some(fragment_info) =
@@ -198,30 +203,31 @@ impl Replicator {
         else {
             return Ok(AckCount { natural: 1, hinted: 0 });
         };
-        let mut acks = self.acks(&layout, fragment_info, origin);
-        let request_from = |(site, stands_in): (SiteId, bool)| {
+        let mut acks = self.ack_tracker(&layout, fragment_info, origin);
+        let send_request = |(site, is_stand_in): (SiteId, bool)| {
             let request =
-                CatchUp { replica: (fragment, site), required: need.clone(), sources: vec![origin], stands_in };
+                CatchUp { replica: (fragment, site), required: required.clone(), sources: vec![origin], is_stand_in };
             async move { (site, self.advance_replica(request).await.is_ok()) }
         };
-        let mut pending: FuturesUnordered<_> = acks.pending().iter().copied().map(request_from).collect();
+        let mut pending: FuturesUnordered<_> = acks.pending().iter().copied().map(send_request).collect();
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         while !acks.is_met()
             && acks.can_be_met()
             && let Ok(Some((site, acknowledged))) = timeout_at(deadline, pending.next()).await
         {
-            pending.extend(acks.record_response(site, acknowledged).map(|site| request_from((site, true))));
+            pending.extend(acks.record_response(site, acknowledged).map(|site| send_request((site, true))));
         }
         let (natural, hinted) = acks.acknowledged();
         if acks.is_met() {
             return Ok(AckCount { natural: natural.len() as u32, hinted: hinted.len() as u32 });
         }
-        let (written, silent) = (layout.names(natural.iter().chain(hinted).copied()), layout.names(acks.missing()));
+        let (stored_on, unresponsive) =
+            (layout.site_names(natural.iter().chain(hinted).copied()), layout.site_names(acks.missing()));
         let message =
             format!("a write to table \"{}\" is committed, but has not reached its quorum", fragment_info.table.name);
         Err(Error::new(ErrorKind::StatementCompletionUnknown, message)
             .detail(format!(
-                "The write is stored on {written}. There was no response from {silent}, which will catch up later."
+                "The write is stored on {stored_on}. There was no response from {unresponsive}, which will catch up later."
             ))
             .hint("The write is not rolled back. With atoll.request_id, it can be retried without being applied twice.")
             .indeterminate())
@@ -233,20 +239,21 @@ impl Replicator {
     /// `SiteUnavailable` if a replica is unreachable or the replicas do not converge.
     pub async fn converge(&self, fragment: FragmentId, sites: &[SiteId]) -> Result<()> {
         for _ in 0..MAX_CONVERGENCE_ROUNDS {
-            let standings = try_join_all(sites.iter().map(|site| self.fetch_progress((fragment, *site)))).await?;
-            let need: Clock = standings.iter().flat_map(|progress| progress.clock.iter()).collect();
-            let behind = sites.iter().zip(&standings).filter(|(_, progress)| !progress.clock.covers(&need));
+            let progress_by_site =
+                try_join_all(sites.iter().map(|site| self.fetch_progress((fragment, *site)))).await?;
+            let required: Clock = progress_by_site.iter().flat_map(|progress| progress.clock.iter()).collect();
+            let lagging = sites.iter().zip(&progress_by_site).filter(|(_, progress)| !progress.clock.covers(&required));
             let request = |(site, own): (&SiteId, &ReplicaProgress)| {
-                let ahead = sites.iter().zip(&standings).filter(|(_, other)| !own.clock.covers(&other.clock));
+                let ahead = sites.iter().zip(&progress_by_site).filter(|(_, other)| !own.clock.covers(&other.clock));
                 let sources = ahead.map(|(site, _)| *site).collect();
                 self.advance_replica(CatchUp {
                     replica: (fragment, *site),
-                    required: need.clone(),
+                    required: required.clone(),
                     sources,
-                    stands_in: false,
+                    is_stand_in: false,
                 })
             };
-            if try_join_all(behind.map(request)).await?.is_empty() {
+            if try_join_all(lagging.map(request)).await?.is_empty() {
                 return Ok(());
             }
         }
@@ -267,7 +274,7 @@ impl Replicator {
             return Ok(progress);
         }
         let (fragment_info, site) = (layout.local(request.replica)?.0, request.replica.1);
-        let this = self.handle();
+        let this = self.to_arc();
         // Use a separate task, so that the transfer continues if the caller stops waiting.
         let task = tokio::spawn(async move { this.pull_until_caught_up(request).await });
         let cause = match timeout(CATCH_UP_TIMEOUT, task).await {
@@ -288,10 +295,11 @@ the session guarantees.",
 
     fn has_reached(&self, layout: &Layout, request: &CatchUp) -> Result<Option<ReplicaProgress>> {
         let (fragment_info, local) = layout.local(request.replica)?;
-        let (progress, place) = (self.local_progress(fragment_info, local)?, fragment_info.place(local.site));
-        let counts =
-            if request.stands_in { progress.role == ReplicaRole::StandIn } else { place.is_complete(progress.role) };
-        Ok((counts && progress.clock.covers(&request.required)).then_some(progress))
+        let (progress, status) =
+            (self.local_progress(fragment_info, local)?, fragment_info.allocation_status(local.site));
+        let is_eligible =
+            if request.is_stand_in { progress.role == ReplicaRole::StandIn } else { status.is_complete(progress.role) };
+        Ok((is_eligible && progress.clock.covers(&request.required)).then_some(progress))
     }
 
     /// Pulls from each requested source in turn, and then from any replica known to be ahead.
@@ -301,16 +309,16 @@ the session guarantees.",
         for attempt in 0.. {
             let layout = self.layout.load_full();
             let (fragment_info, local) = layout.local(request.replica)?;
-            let Ok(work) = timeout_at(deadline, local.maintenance.lock()).await else { break };
+            let Ok(guard) = timeout_at(deadline, local.maintenance.lock()).await else { break };
             self.register_base_rows(fragment_info, local).await?;
             if let Some(progress) = self.has_reached(&layout, &request)? {
                 return Ok(progress);
             }
             let source = request.sources.get(attempt % (request.sources.len() + 1)).copied();
-            if let Some(next) = self.next_catch_up_action(&layout, fragment_info, &request, source)? {
-                failure = self.perform_action(&layout, fragment_info, local, next).await.err().unwrap_or(failure);
+            if let Some(action) = self.next_catch_up_action(&layout, fragment_info, &request, source)? {
+                failure = self.perform_action(&layout, fragment_info, local, action).await.err().unwrap_or(failure);
             }
-            drop(work);
+            drop(guard);
             // Check now, rather than queue for the lock behind callers that have arrived in the meantime.
             if let Some(progress) = self.has_reached(&layout, &request)? {
                 return Ok(progress);
@@ -334,19 +342,21 @@ the session guarantees.",
         source: Option<SiteId>,
     ) -> Result<Option<SyncAction>> {
         let (site, own) = (request.replica.1, self.local_progress(fragment_info, layout.local(request.replica)?.1)?);
-        let since = |source| SyncAction::Pull(source, TransferRequest::Since(own.clock.clone()));
-        match (fragment_info.place(site), own.role) {
-            (AllocationStatus::Unallocated, ReplicaRole::StandIn) if request.stands_in => Ok(source.map(since)),
-            (AllocationStatus::Unallocated, ReplicaRole::Untouched | ReplicaRole::Void) if request.stands_in => {
+        let pull_changes = |source| SyncAction::Pull(source, TransferRequest::Since(own.clock.clone()));
+        match (fragment_info.allocation_status(site), own.role) {
+            (AllocationStatus::Unallocated, ReplicaRole::StandIn) if request.is_stand_in => {
+                Ok(source.map(pull_changes))
+            }
+            (AllocationStatus::Unallocated, ReplicaRole::Initial | ReplicaRole::Invalid) if request.is_stand_in => {
                 Ok(source.map(|s| SyncAction::Pull(s, TransferRequest::Log)))
             }
-            (place, role) if !request.stands_in && place.is_complete(role) => {
+            (status, role) if !request.is_stand_in && status.is_complete(role) => {
                 let mut others = self.other_replicas(layout, fragment_info, site);
-                others.iter_mut().for_each(|other| other.is_followed = layout.is_up(other.site));
+                others.iter_mut().for_each(|other| other.can_pull_from = layout.is_up(other.site));
                 let own = self.local_progress(fragment_info, layout.local(request.replica)?.1)?;
                 Ok(source
-                    .map(since)
-                    .or_else(|| atoll_protocol::leaderless::next_sync_action(site, place, &own, &others)))
+                    .map(pull_changes)
+                    .or_else(|| atoll_protocol::leaderless::next_sync_action(site, status, &own, &others)))
             }
             _ => Err(incomplete_replica_error(layout, fragment_info, site)),
         }

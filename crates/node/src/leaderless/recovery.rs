@@ -44,25 +44,26 @@ impl Replicator {
     pub async fn accept_loss(&self, fragment: FragmentId) -> Result<bool> {
         let layout = self.layout.load_full();
         let Some(fragment_info) = layout.fragments.get(&fragment) else { return Ok(false) };
-        let mut copies = self.all_replicas().await;
-        copies.retain(|replica| {
-            replica.fragment == fragment && fragment_info.place(replica.site) != AllocationStatus::Unallocated
+        let mut replicas = self.all_replicas().await;
+        replicas.retain(|replica| {
+            replica.fragment == fragment
+                && fragment_info.allocation_status(replica.site) != AllocationStatus::Unallocated
         });
-        if copies.iter().any(|replica| {
-            replica.counts.is_some() && fragment_info.place(replica.site).is_complete(replica.standing.role)
+        if replicas.iter().any(|replica| {
+            replica.counts.is_some() && fragment_info.allocation_status(replica.site).is_complete(replica.progress.role)
         }) {
             return Ok(false);
         }
-        if let Some(down) = copies.iter().find(|replica| replica.counts.is_none()) {
-            let (name, site) = (&fragment_info.fragment().name, layout.name_of(down.site));
+        if let Some(unreachable) = replicas.iter().find(|replica| replica.counts.is_none()) {
+            let (name, site) = (&fragment_info.fragment().name, layout.name_of(unreachable.site));
             return Err(unavailable(format!("cannot accept the loss of fragment \"{name}\""))
                 .detail(format!("Its replica at site \"{site}\" cannot be reached, and may have the data."))
                 .hint("Start that node, or remove it with REMOVE NODE.")
                 .table(&fragment_info.table.name));
         }
         let stale: Vec<(SiteId, ReplicaProgress)> =
-            copies.into_iter().map(|replica| (replica.site, replica.standing)).collect();
-        let Some(target) = most_recent(fragment_info, &stale) else { return Ok(false) };
+            replicas.into_iter().map(|replica| (replica.site, replica.progress)).collect();
+        let Some(target) = most_recent_replica(fragment_info, &stale) else { return Ok(false) };
         if let Some((node, link)) = layout.node_of(target).zip(layout.link_to(target)) {
             let request = LeaderlessRequest::Salvage((fragment, target), stale);
             tokio::select! {
@@ -77,8 +78,8 @@ impl Replicator {
         let deadline = Instant::now() + REBUILD_WAIT;
         for site in &fragment_info.fragment().replicas {
             while Instant::now() < deadline {
-                if let Ok(standing) = self.fetch_progress((fragment, *site)).await {
-                    self.record_remote_progress(vec![((fragment, *site), standing)]);
+                if let Ok(progress) = self.fetch_progress((fragment, *site)).await {
+                    self.record_remote_progress(vec![((fragment, *site), progress)]);
                     break;
                 }
                 sleep(POLL_INTERVAL).await;
@@ -97,14 +98,14 @@ impl Replicator {
         let layout = self.layout.load_full();
         let (fragment_info, local) = layout.local(replica)?;
         let _guard = local.maintenance.lock().await;
-        let own = self.local_progress(fragment_info, local)?;
-        if own.role != ReplicaRole::Void {
+        let progress = self.local_progress(fragment_info, local)?;
+        if progress.role != ReplicaRole::Invalid {
             return Ok(());
         }
         for (site, remote) in stale {
             // Skip a replica that is behind the local garbage collection floor. It has no new writes, and it may have
             // deleted rows whose tombstones were already purged here.
-            if site != local.site && remote.role == ReplicaRole::Void && remote.horizon.covers(&own.floor) {
+            if site != local.site && remote.role == ReplicaRole::Invalid && remote.horizon.covers(&progress.floor) {
                 self.pull_stale(&layout, fragment_info, local, site).await?;
             }
             // Replace the progress that the other replica reported before its restart, which would make the local
@@ -134,13 +135,13 @@ impl Replicator {
             }
         }
         let remote = self
-            .advance_replica(CatchUp { replica: (fragment_info.id(), source), required, sources, stands_in: false })
+            .advance_replica(CatchUp { replica: (fragment_info.id(), source), required, sources, is_stand_in: false })
             .await?;
-        let at = fragment_info.replica(local.site);
-        if self.store.can_resume(&at, &remote)? {
-            let since = TransferRequest::Since(self.local_progress(fragment_info, local)?.clock);
-            self.pull(layout, fragment_info, local, source, since).await?;
-            self.store.mark_valid(&at).await?;
+        let replica = fragment_info.replica(local.site);
+        if self.store.can_resume(&replica, &remote)? {
+            let request = TransferRequest::Since(self.local_progress(fragment_info, local)?.clock);
+            self.pull(layout, fragment_info, local, source, request).await?;
+            self.store.mark_valid(&replica).await?;
         } else {
             self.pull(layout, fragment_info, local, source, TransferRequest::Everything).await?;
         }
@@ -150,11 +151,11 @@ impl Replicator {
 
     /// Returns true if a replica may have rows from a split or merge that its clock does not cover yet.
     pub(super) fn may_have_base_rows(&self, fragment_info: &LeaderlessFragment, local: &LocalReplica) -> bool {
-        fragment_info.table.splitting.generation > 0
+        fragment_info.table.repartitioning.generation > 0
             && !local.is_base_registered.load(Ordering::Relaxed)
             && self
                 .local_progress(fragment_info, local)
-                .is_ok_and(|own| fragment_info.place(local.site).is_complete(own.role))
+                .is_ok_and(|progress| fragment_info.allocation_status(local.site).is_complete(progress.role))
     }
 
     /// Adds rows from a split or merge to the replica's clock. The caller must hold its maintenance lock.
@@ -174,11 +175,11 @@ impl Replicator {
 }
 
 /// Returns the serving replica that has missed the fewest purged deletions and, among those, has the most writes.
-fn most_recent(fragment_info: &LeaderlessFragment, stale: &[(SiteId, ReplicaProgress)]) -> Option<SiteId> {
-    let rank = |own: &ReplicaProgress| {
-        let floors = stale.iter().filter(|(_, remote)| own.horizon.covers(&remote.floor)).count();
-        (floors, own.clock.iter().map(|(_, position)| u128::from(position)).sum::<u128>())
+fn most_recent_replica(fragment_info: &LeaderlessFragment, stale: &[(SiteId, ReplicaProgress)]) -> Option<SiteId> {
+    let rank = |progress: &ReplicaProgress| {
+        let covered_floors = stale.iter().filter(|(_, remote)| progress.horizon.covers(&remote.floor)).count();
+        (covered_floors, progress.clock.iter().map(|(_, position)| u128::from(position)).sum::<u128>())
     };
-    let serving = stale.iter().filter(|(site, _)| fragment_info.place(*site) == AllocationStatus::Serving);
-    serving.map(|(site, own)| (rank(own), *site)).max().map(|(_, site)| site)
+    let serving = stale.iter().filter(|(site, _)| fragment_info.allocation_status(*site) == AllocationStatus::Serving);
+    serving.map(|(site, progress)| (rank(progress), *site)).max().map(|(_, site)| site)
 }

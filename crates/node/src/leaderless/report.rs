@@ -22,21 +22,21 @@ impl Replicator {
     /// Returns all replicas and stand-ins. For unreachable nodes, returns the last reported state.
     pub(crate) async fn all_replicas(&self) -> Vec<LeaderlessReplicaInfo> {
         let layout = self.layout.load_full();
-        let reached = layout.links.iter().filter(|(_, link)| link.is_up());
-        let responses = join_all(reached.map(|(node, _)| {
+        let reachable = layout.links.iter().filter(|(_, link)| link.is_up());
+        let responses = join_all(reachable.map(|(node, _)| {
             self.call::<Vec<LeaderlessReplicaInfo>>(*node, &LeaderlessRequest::ListReplicas, RPC_TIMEOUT)
         }))
         .await;
         let reported = self.local_replicas(&layout).into_iter().chain(responses.into_iter().flatten().flatten());
         let mut all: BTreeMap<_, _> = reported.map(|replica| ((replica.fragment, replica.site), replica)).collect();
-        for (fragment, site) in
-            layout.fragments.values().flat_map(|p| p.fragment().written_replicas().map(|site| (p.id(), site)))
-        {
-            let standing = || self.cached_progress(&layout, (fragment, site)).unwrap_or_default();
+        for (fragment, site) in layout.fragments.values().flat_map(|fragment_info| {
+            fragment_info.fragment().written_replicas().map(|site| (fragment_info.id(), site))
+        }) {
+            let progress = || self.cached_progress(&layout, (fragment, site)).unwrap_or_default();
             all.entry((fragment, site)).or_insert_with(|| LeaderlessReplicaInfo {
                 fragment,
                 site,
-                standing: standing(),
+                progress: progress(),
                 counts: None,
             });
         }
@@ -46,18 +46,20 @@ impl Replicator {
     pub(super) fn local_replicas(&self, layout: &Layout) -> Vec<LeaderlessReplicaInfo> {
         let info = |&(fragment, site): &_| {
             let (fragment_info, local) = layout.local((fragment, site)).ok()?;
-            let standing = self.local_progress(fragment_info, local).ok()?;
-            if fragment_info.place(site) == AllocationStatus::Unallocated && standing.role != ReplicaRole::StandIn {
+            let progress = self.local_progress(fragment_info, local).ok()?;
+            if fragment_info.allocation_status(site) == AllocationStatus::Unallocated
+                && progress.role != ReplicaRole::StandIn
+            {
                 return None;
             }
-            let counts = ReplicaCounters {
+            let counters = ReplicaCounters {
                 tombstones: self.store.tombstones(&fragment_info.replica(site)).ok()?,
                 received_rows: local.received_rows.load(Ordering::Relaxed),
                 received_bytes: local.received_bytes.load(Ordering::Relaxed),
             };
-            Some(LeaderlessReplicaInfo { fragment, site, standing, counts: Some(counts) })
+            Some(LeaderlessReplicaInfo { fragment, site, progress, counts: Some(counters) })
         };
-        layout.locals.keys().filter_map(info).collect()
+        layout.local_replicas.keys().filter_map(info).collect()
     }
 
     /// Returns a table's lost updates from all reachable sites, without duplicates. The records are replicated like
@@ -76,10 +78,11 @@ impl Replicator {
                 let Some(page) = page.ok().filter(|page| !page.is_empty()) else { break };
                 skip += page.len();
                 for lost in page {
-                    let known = all.entry((lost.loss.dot, lost.loss.key.clone())).or_insert_with(|| lost.clone());
+                    let existing = all.entry((lost.loss.dot, lost.loss.key.clone())).or_insert_with(|| lost.clone());
                     // The latest record has the value that finally won the conflict.
-                    let earlier = if lost.noticed > known.noticed { std::mem::replace(known, lost) } else { lost };
-                    known.loss.join(earlier.loss);
+                    let earlier =
+                        if lost.detected_at > existing.detected_at { std::mem::replace(existing, lost) } else { lost };
+                    existing.loss.join(earlier.loss);
                 }
             }
         }
@@ -101,11 +104,11 @@ impl Replicator {
         let (mut page, mut bytes) = (vec![], 0);
         let mut losses = self.store.losses(&fragment_info.replica(site))?.skip(skip);
         while bytes < MAX_RESPONSE_BYTES
-            && let Some((loss, noticed)) = losses.next().transpose()?
+            && let Some((loss, detected_at)) = losses.next().transpose()?
         {
             let values = loss.lost.iter().flatten().flat_map(|(name, value)| [name, value]);
             bytes += values.chain([&loss.key]).chain(&loss.kept).map(String::len).sum::<usize>();
-            page.push(LostUpdate { loss, noticed });
+            page.push(LostUpdate { loss, detected_at });
         }
         Ok(page)
     }

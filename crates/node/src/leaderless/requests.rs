@@ -21,20 +21,20 @@ impl Replicator {
     ///
     /// # Errors
     /// `SiteUnavailable`, or any error from writing.
-    pub async fn pass_on_requests(&self, table: &Table) -> Result<()> {
-        for at in table.source_positions() {
-            let source = &table.fragments[at];
+    pub async fn copy_request_ids(&self, table: &Table) -> Result<()> {
+        for position in table.source_positions() {
+            let source = &table.fragments[position];
             let Some(site) = source.replicas.first().copied() else { continue };
             let mut after = vec![];
             loop {
-                let records = unless_old_release(table, self.requests((source.id, site), after).await)?;
+                let records = ignore_old_release(table, self.request_records((source.id, site), after).await)?;
                 let Some(last) = records.last() else { break };
                 after = last.key.clone();
                 for target_fragment in table.target_fragments() {
                     for target in &target_fragment.replicas {
                         let outcome =
                             self.inherit_requests((source.id, *target), target_fragment.id, records.clone()).await;
-                        unless_old_release(table, outcome)?;
+                        ignore_old_release(table, outcome)?;
                     }
                 }
             }
@@ -43,7 +43,11 @@ impl Replicator {
     }
 
     /// Returns the next page of a replica's request records.
-    pub(super) async fn requests(&self, replica: LeaderlessReplicaId, after: Vec<u8>) -> Result<Vec<RequestRecord>> {
+    pub(super) async fn request_records(
+        &self,
+        replica: LeaderlessReplicaId,
+        after: Vec<u8>,
+    ) -> Result<Vec<RequestRecord>> {
         let layout = self.layout.load_full();
         match layout.node_of(replica.1) {
             Some(node) => self.call(node, &LeaderlessRequest::Requests(replica, after), RPC_TIMEOUT).await,
@@ -64,15 +68,15 @@ impl Replicator {
                 .call(node, &LeaderlessRequest::InheritRequests((source, site), target_fragment, records), RPC_TIMEOUT)
                 .await;
         }
-        let mut at = layout.local((source, site))?.0.replica(site);
-        at.fragment = target_fragment;
-        self.store.inherit_requests(&at, &records).await
+        let mut target_replica = layout.local((source, site))?.0.replica(site);
+        target_replica.fragment = target_fragment;
+        self.store.import_requests(&target_replica, &records).await
     }
 }
 
 /// Ignores the error from a node of an older release, which cannot send or store request IDs. Such a node must not
 /// prevent splits during an upgrade.
-fn unless_old_release<T: Default>(table: &Table, outcome: Result<T>) -> Result<T> {
+fn ignore_old_release<T: Default>(table: &Table, outcome: Result<T>) -> Result<T> {
     match outcome {
         Err(error) if error.kind() == ErrorKind::NotSupported => {
             let table = &table.name;

@@ -13,8 +13,8 @@ impl RpcHandler for Replicator {
     async fn handle_call(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
         let layout = self.layout.load_full();
         match decode(&request)? {
-            LeaderlessRequest::ReportProgress(standings) => {
-                self.record_remote_progress(standings);
+            LeaderlessRequest::ReportProgress(reports) => {
+                self.record_remote_progress(reports);
                 encode(&wall_clock())
             }
             LeaderlessRequest::GetProgress(replica) => {
@@ -23,9 +23,9 @@ impl RpcHandler for Replicator {
                 self.notify_local_write();
                 encode(&self.fetch_progress(replica).await?)
             }
-            LeaderlessRequest::CatchUp(reach) => {
-                layout.local(reach.replica)?;
-                encode(&self.advance_replica(reach).await?)
+            LeaderlessRequest::CatchUp(catch_up) => {
+                layout.local(catch_up.replica)?;
+                encode(&self.advance_replica(catch_up).await?)
             }
             LeaderlessRequest::ListReplicas => encode(&self.local_replicas(&layout)),
             LeaderlessRequest::ListLostUpdates(table, site, skip) => {
@@ -38,7 +38,7 @@ impl RpcHandler for Replicator {
             }
             LeaderlessRequest::Requests(replica, after) => {
                 layout.local(replica)?;
-                encode(&self.requests(replica, after).await?)
+                encode(&self.request_records(replica, after).await?)
             }
             LeaderlessRequest::InheritRequests(replica, target, records) => {
                 layout.local(replica)?;
@@ -47,7 +47,7 @@ impl RpcHandler for Replicator {
         }
     }
 
-    async fn handle_stream(&self, _: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
-        self.serve(decode(&opening)?, &stream.outgoing).await
+    async fn handle_stream(&self, _: NodeId, request: Bytes, stream: RpcStream) -> Result<()> {
+        self.serve_transfer(decode(&request)?, &stream.outgoing).await
     }
 }

@@ -4,7 +4,7 @@
 //! hide the loss.
 
 use super::layout::{Layout, LeaderlessFragment, LocalReplica};
-use super::wire::{FirstMessage, Opening, decode, encode};
+use super::wire::{FirstResponse, TransferOpenRequest, decode, encode};
 use super::{LeaderlessReplicaId, Replicator, unavailable};
 use atoll_model::leaderless::{ReplicaRole, TransferChunk, TransferHeader, TransferItemKind, TransferRequest};
 use atoll_model::{Error, Result, SiteId};
@@ -29,8 +29,9 @@ impl Replicator {
         source: SiteId,
         request: TransferRequest,
     ) -> Result<()> {
-        let source =
-            self.open(layout, source, Opening::Transfer((fragment_info.id(), source), request.clone())).await?;
+        let source = self
+            .open_transfer(layout, source, TransferOpenRequest::Transfer((fragment_info.id(), source), request.clone()))
+            .await?;
         self.receive(fragment_info, local, &request, source).await
     }
 
@@ -43,30 +44,36 @@ impl Replicator {
         local: &LocalReplica,
         site: SiteId,
     ) -> Result<()> {
-        let at = fragment_info.replica(local.site);
-        let mut source = self.open(layout, site, Opening::StaleRows((fragment_info.id(), site))).await?;
-        let (mut head, mut piece) = decode::<FirstMessage>(&source.next().await?)?.ok_or_else(interrupted_error)?;
+        let replica = fragment_info.replica(local.site);
+        let mut source =
+            self.open_transfer(layout, site, TransferOpenRequest::StaleRows((fragment_info.id(), site))).await?;
+        let (mut header, mut chunk) = decode::<FirstResponse>(&source.next().await?)?.ok_or_else(interrupted_error)?;
         // Use the horizon, so that the rows of an unfinished transfer are included.
-        head.standing.clock = head.standing.horizon.clone();
+        header.progress.clock = header.progress.horizon.clone();
         loop {
             // Clear the flag, because a final chunk would mark the replica complete before it has the rows of the
             // remaining replicas.
-            let is_last = std::mem::take(&mut piece.is_last);
-            self.store.merge(&at, &TransferRequest::Everything, &head, piece).await?;
+            let is_last = std::mem::take(&mut chunk.is_last);
+            self.store.merge(&replica, &TransferRequest::Everything, &header, chunk).await?;
             if is_last {
                 return Ok(());
             }
-            piece = decode::<TransferChunk>(&source.next().await?)?;
+            chunk = decode::<TransferChunk>(&source.next().await?)?;
         }
     }
 
     /// Starts a transfer from a local or remote site.
-    async fn open<'a>(&self, layout: &'a Layout, site: SiteId, opening: Opening) -> Result<TransferStream<'a>> {
+    async fn open_transfer<'a>(
+        &self,
+        layout: &'a Layout,
+        site: SiteId,
+        opening: TransferOpenRequest,
+    ) -> Result<TransferStream<'a>> {
         let (Some(node), Some(link)) = (layout.node_of(site), layout.link_to(site)) else {
             let (receiver, sender) = RpcStream::pair();
-            let this = self.handle();
+            let this = self.to_arc();
             self.spawn(async move {
-                if let Err(error) = this.serve(opening, &sender.outgoing).await {
+                if let Err(error) = this.serve_transfer(opening, &sender.outgoing).await {
                     // This fails only if the receiver has disconnected.
                     let _ = sender.outgoing.fail(error).await;
                 }
@@ -74,7 +81,7 @@ impl Replicator {
             return Ok(TransferStream { incoming: receiver.incoming, link: None, _outgoing: receiver.outgoing });
         };
         let stream = tokio::select! {
-            begun = self.open_stream(node, &opening) => begun?,
+            opened = self.open_stream(node, &opening) => opened?,
             () = link.wait_for_failure() => return Err(interrupted_error()),
         };
         Ok(TransferStream { incoming: stream.incoming, link: Some(link), _outgoing: stream.outgoing })
@@ -87,48 +94,48 @@ impl Replicator {
         request: &TransferRequest,
         mut source: TransferStream<'_>,
     ) -> Result<()> {
-        let at = fragment_info.replica(local.site);
-        let stands_in =
+        let replica = fragment_info.replica(local.site);
+        let is_stand_in =
             *request == TransferRequest::Log || self.local_progress(fragment_info, local)?.role == ReplicaRole::StandIn;
         let mut message = source.next().await?;
-        let (head, mut piece) = match decode::<FirstMessage>(&message)? {
-            Some((head, piece)) if !(stands_in && head.is_whole) => (head, piece),
-            None if !stands_in => return self.mark_void(&at).await,
+        let (header, mut chunk) = match decode::<FirstResponse>(&message)? {
+            Some((header, chunk)) if !(is_stand_in && header.is_full) => (header, chunk),
+            None if !is_stand_in => return self.mark_void(&replica).await,
             _ => return Err(unavailable("a stand-in is too far behind to accept more changes")),
         };
         if !matches!(request, TransferRequest::Since(_)) {
-            self.store.clear(&at, &head.standing.clock).await?;
-        } else if fragment_info.place(local.site) == AllocationStatus::Serving
-            && !stands_in
-            && head.standing.role != ReplicaRole::StandIn
-            && self.store.has_lost(&at, &head.standing.clock)?
+            self.store.clear(&replica, &header.progress.clock).await?;
+        } else if fragment_info.allocation_status(local.site) == AllocationStatus::Serving
+            && !is_stand_in
+            && header.progress.role != ReplicaRole::StandIn
+            && self.store.has_lost(&replica, &header.progress.clock)?
         {
             // A quorum request can start this transfer before the local replica's data loss is detected. Completing the
             // transfer would hide the loss.
-            return self.mark_void(&at).await;
+            return self.mark_void(&replica).await;
         }
         loop {
-            let rows = piece.items.iter().filter(|item| item.kind == TransferItemKind::Row).count() as u64;
+            let rows = chunk.items.iter().filter(|item| item.kind == TransferItemKind::Row).count() as u64;
             local.received_rows.fetch_add(rows, Ordering::Relaxed);
             local.received_bytes.fetch_add(message.len() as u64, Ordering::Relaxed);
-            let is_last = piece.is_last;
-            self.store.merge(&at, request, &head, piece).await?;
+            let is_last = chunk.is_last;
+            self.store.merge(&replica, request, &header, chunk).await?;
             if is_last {
                 return Ok(());
             }
             message = source.next().await?;
-            piece = decode::<TransferChunk>(&message)?;
+            chunk = decode::<TransferChunk>(&message)?;
         }
     }
 
     /// Sends the transfer that another replica has opened.
-    pub(super) async fn serve(&self, opening: Opening, outgoing: &Outgoing) -> Result<()> {
+    pub(super) async fn serve_transfer(&self, opening: TransferOpenRequest, outgoing: &Outgoing) -> Result<()> {
         match opening {
-            Opening::Transfer(from, request) => self.send(from, &request, outgoing).await,
-            Opening::StaleRows(from) => {
-                let at = self.layout.load_full().local(from)?.0.replica(from.1);
-                let (head, pieces) = self.store.send_stale(&at)?;
-                send_pieces(head, pieces, outgoing).await
+            TransferOpenRequest::Transfer(from, request) => self.send(from, &request, outgoing).await,
+            TransferOpenRequest::StaleRows(from) => {
+                let replica = self.layout.load_full().local(from)?.0.replica(from.1);
+                let (header, chunks) = self.store.send_stale(&replica)?;
+                send_chunks(header, chunks, outgoing).await
             }
         }
     }
@@ -137,40 +144,40 @@ impl Replicator {
     async fn send(&self, from: LeaderlessReplicaId, request: &TransferRequest, outgoing: &Outgoing) -> Result<()> {
         let layout = self.layout.load_full();
         let (fragment_info, local) = layout.local(from)?;
-        let (at, place, role) = (
+        let (replica, status, role) = (
             fragment_info.replica(from.1),
-            fragment_info.place(from.1),
+            fragment_info.allocation_status(from.1),
             self.local_progress(fragment_info, local)?.role,
         );
-        if role != ReplicaRole::StandIn && !place.is_complete(role) {
+        if role != ReplicaRole::StandIn && !status.is_complete(role) {
             return Err(incomplete_replica_error(&layout, fragment_info, from.1));
         }
         if let TransferRequest::Since(remote_clock) = request
-            && place == AllocationStatus::Serving
-            && self.store.has_lost(&at, remote_clock)?
+            && status == AllocationStatus::Serving
+            && self.store.has_lost(&replica, remote_clock)?
         {
             // Wait only briefly, because this replica may itself be waiting for the requester.
             if let Ok(_guard) = timeout(Duration::from_secs(1), local.maintenance.lock()).await
-                && self.store.has_lost(&at, remote_clock)?
+                && self.store.has_lost(&replica, remote_clock)?
             {
-                self.mark_void(&at).await?;
+                self.mark_void(&replica).await?;
                 self.changed.send_replace(());
             }
             return Err(incomplete_replica_error(&layout, fragment_info, from.1));
         }
-        let transfer = self.store.send(&at, request)?;
+        let transfer = self.store.send(&replica, request)?;
         match transfer {
-            Some((head, pieces)) => send_pieces(head, pieces, outgoing).await,
-            None => send_message(encode(&FirstMessage::None)?, outgoing).await,
+            Some((header, chunks)) => send_chunks(header, chunks, outgoing).await,
+            None => send_message(encode(&FirstResponse::None)?, outgoing).await,
         }
     }
 }
 
-async fn send_pieces(head: TransferHeader, mut pieces: TransferChunks, outgoing: &Outgoing) -> Result<()> {
-    let first = pieces.next().ok_or_else(|| Error::internal("transfer has no chunks"))??;
-    send_message(encode(&Some((head, first)))?, outgoing).await?;
-    for piece in pieces {
-        send_message(encode(&piece?)?, outgoing).await?;
+async fn send_chunks(header: TransferHeader, mut chunks: TransferChunks, outgoing: &Outgoing) -> Result<()> {
+    let first = chunks.next().ok_or_else(|| Error::internal("transfer has no chunks"))??;
+    send_message(encode(&Some((header, first)))?, outgoing).await?;
+    for chunk in chunks {
+        send_message(encode(&chunk?)?, outgoing).await?;
         tokio::task::yield_now().await;
     }
     Ok(())
@@ -183,7 +190,7 @@ async fn send_message(message: Bytes, outgoing: &Outgoing) -> Result<()> {
 /// The receiving end of a transfer.
 struct TransferStream<'a> {
     incoming: Incoming,
-    link: Option<&'a super::links::Link>,
+    link: Option<&'a super::links::PeerLink>,
     /// Keeps the stream open in both directions.
     _outgoing: Outgoing,
 }

@@ -42,27 +42,27 @@ pub(super) struct CatchUp {
     /// Sites that together have all the required changes.
     pub(super) sources: Vec<SiteId>,
     /// True if the site is to act as a stand-in.
-    pub(super) stands_in: bool,
+    pub(super) is_stand_in: bool,
 }
 
-/// The first message of a transfer stream. The response is a [`FirstMessage`], followed by [`TransferChunk`]s.
+/// The first message of a transfer stream. The response is a [`FirstResponse`], followed by [`TransferChunk`]s.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Opening {
+pub(super) enum TransferOpenRequest {
     Transfer(LeaderlessReplicaId, TransferRequest),
     /// Requests all rows of a replica, even though it is stale.
     StaleRows(LeaderlessReplicaId),
 }
 
 /// The first response of a transfer. `None` if the requester must start again from an empty replica.
-pub(super) type FirstMessage = Option<(TransferHeader, TransferChunk)>;
+pub(super) type FirstResponse = Option<(TransferHeader, TransferChunk)>;
 
 pub(super) fn encode(message: &impl Serialize) -> Result<Bytes> {
     postcard::to_extend(message, Vec::new()).map(Bytes::from).map_err(|error| Error::internal(error.to_string()))
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    let unknown = |_| Error::new(ErrorKind::NotSupported, "unrecognized message about leaderless tables");
-    postcard::from_bytes(bytes).map_err(unknown)
+    let unrecognized = |_| Error::new(ErrorKind::NotSupported, "unrecognized message about leaderless tables");
+    postcard::from_bytes(bytes).map_err(unrecognized)
 }
 
 impl Replicator {
@@ -76,13 +76,13 @@ impl Replicator {
         decode(&peers.transport.call(&address, Service::Leaderless, encode(request)?, timeout).await?)
     }
 
-    pub(super) async fn open_stream(&self, node: NodeId, opening: &Opening) -> Result<RpcStream> {
+    pub(super) async fn open_stream(&self, node: NodeId, opening: &TransferOpenRequest) -> Result<RpcStream> {
         let (peers, address) = self.address(node)?;
         Ok(peers.transport.open_stream(&address, Service::Leaderless, encode(opening)?).await?)
     }
 
     fn address(&self, node: NodeId) -> Result<(&super::Peers, String)> {
-        let found = self.peers.as_ref().and_then(|peers| Some((peers, (peers.address)(node)?)));
-        found.ok_or_else(|| unavailable(format!("node {node} is not a member of the cluster")))
+        let peers_and_address = self.peers.as_ref().and_then(|peers| Some((peers, (peers.address)(node)?)));
+        peers_and_address.ok_or_else(|| unavailable(format!("node {node} is not a member of the cluster")))
     }
 }

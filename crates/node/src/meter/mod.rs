@@ -37,7 +37,7 @@ pub(crate) struct LoadReading {
     pub(crate) fragment: FragmentId,
     pub(crate) operations: u64,
     pub(crate) per_second: f64,
-    pub(crate) heavy: Vec<(Key, u64)>,
+    pub(crate) top_keys: Vec<(Key, u64)>,
     /// Recently used keys in operation order, each with the operations per second that it represents.
     pub(crate) sample: Vec<(Key, f64)>,
 }
@@ -46,49 +46,56 @@ struct Meter {
     table: RelationId,
     operations: AtomicU64,
     /// The sequence number of the current period's first operation.
-    first: AtomicU64,
+    first_in_period: AtomicU64,
     keys: Mutex<KeyStats>,
 }
 
 struct KeyStats {
-    heavy: HeavyHitters,
+    heavy_hitters: HeavyHitters,
     previous: Period,
     current: Period,
 }
 
 struct Period {
-    began: Instant,
-    first: u64,
+    started_at: Instant,
+    first_operation: u64,
     sample: Sample,
 }
 
 impl Period {
-    fn new(first: u64) -> Period {
-        Period { began: Instant::now(), first, sample: Sample::default() }
+    fn new(first_operation: u64) -> Period {
+        Period { started_at: Instant::now(), first_operation, sample: Sample::default() }
     }
 }
 
 impl Meter {
     fn new(table: RelationId) -> Arc<Meter> {
-        let keys = KeyStats { heavy: HeavyHitters::default(), previous: Period::new(0), current: Period::new(0) };
-        Arc::new(Meter { table, operations: AtomicU64::new(0), first: AtomicU64::new(0), keys: Mutex::new(keys) })
+        let keys =
+            KeyStats { heavy_hitters: HeavyHitters::default(), previous: Period::new(0), current: Period::new(0) };
+        Arc::new(Meter {
+            table,
+            operations: AtomicU64::new(0),
+            first_in_period: AtomicU64::new(0),
+            keys: Mutex::new(keys),
+        })
     }
 
     /// Counts operations. Calls `key_of` only for the few that are sampled.
     fn count(&self, operations: usize, key_of: impl Fn(usize) -> Option<Key>) {
         let numbers = self.operations.fetch_add(operations as u64, Ordering::Relaxed)..;
-        let first = self.first.load(Ordering::Relaxed);
-        for (at, number) in (0..operations).zip(numbers) {
+        let first = self.first_in_period.load(Ordering::Relaxed);
+        for (position, number) in (0..operations).zip(numbers) {
             let (weight, slot) = (HeavyHitters::weight(number), Sample::slot_for(number, first));
             if weight.is_none() && slot.is_none() {
                 continue;
             }
-            let Some(key) = key_of(at).filter(|key| key.iter().map(Value::size).sum::<usize>() <= MAX_KEY_BYTES) else {
+            let Some(key) = key_of(position).filter(|key| key.iter().map(Value::size).sum::<usize>() <= MAX_KEY_BYTES)
+            else {
                 continue;
             };
             let mut keys = self.keys.lock();
             if let Some(weight) = weight {
-                keys.heavy.add(&key, weight);
+                keys.heavy_hitters.add(&key, weight);
             }
             if let Some(slot) = slot {
                 keys.current.sample.put(slot, number, key);
@@ -99,26 +106,26 @@ impl Meter {
     fn begin_period(&self) {
         let mut keys = self.keys.lock();
         let first = self.operations.load(Ordering::Relaxed);
-        self.first.store(first, Ordering::Relaxed);
+        self.first_in_period.store(first, Ordering::Relaxed);
         keys.previous = std::mem::replace(&mut keys.current, Period::new(first));
     }
 
     fn read(&self, fragment: FragmentId, with_sample: bool) -> Option<LoadReading> {
         let keys = self.keys.lock();
-        let KeyStats { heavy, previous, current } = &*keys;
+        let KeyStats { heavy_hitters, previous, current } = &*keys;
         let operations = Some(self.operations.load(Ordering::Relaxed)).filter(|operations| *operations > 0)?;
         let rate =
-            |from: u64, to: u64| (to - from) as f64 / previous.began.elapsed().max(MIN_RATE_WINDOW).as_secs_f64();
+            |from: u64, to: u64| (to - from) as f64 / previous.started_at.elapsed().max(MIN_RATE_WINDOW).as_secs_f64();
         let mut sample = vec![];
         if with_sample {
-            sample.extend(previous.sample.weighted(rate(previous.first, current.first)));
-            sample.extend(current.sample.weighted(rate(current.first, operations)));
+            sample.extend(previous.sample.weighted(rate(previous.first_operation, current.first_operation)));
+            sample.extend(current.sample.weighted(rate(current.first_operation, operations)));
         }
         Some(LoadReading {
             fragment,
             operations,
-            per_second: rate(previous.first, operations),
-            heavy: heavy.heaviest(),
+            per_second: rate(previous.first_operation, operations),
+            top_keys: heavy_hitters.top_keys(),
             sample,
         })
     }
@@ -127,9 +134,9 @@ impl Meter {
 impl Meters {
     /// Creates and removes meters to match the fragments of `catalog`.
     pub(crate) fn apply_catalog(&self, catalog: &Catalog) {
-        self.0.rcu(|known| {
+        self.0.rcu(|existing| {
             let fragments = catalog.tables.values().flat_map(|table| table.fragments.iter().map(|f| (table.id, f.id)));
-            let meter = |(table, id)| (id, known.get(&id).cloned().unwrap_or_else(|| Meter::new(table)));
+            let meter = |(table, id)| (id, existing.get(&id).cloned().unwrap_or_else(|| Meter::new(table)));
             fragments.map(meter).collect::<BTreeMap<_, _>>()
         });
     }
@@ -141,55 +148,57 @@ impl Meters {
 
     /// Resets all counters.
     pub(crate) fn reset(&self) {
-        self.0.rcu(|known| known.iter().map(|(id, meter)| (*id, Meter::new(meter.table))).collect::<BTreeMap<_, _>>());
+        self.0.rcu(|existing| {
+            existing.iter().map(|(id, meter)| (*id, Meter::new(meter.table))).collect::<BTreeMap<_, _>>()
+        });
     }
 
     /// Returns the readings of the fragments that have been accessed: with samples for the given tables, or without
     /// samples for all tables.
     pub(crate) fn read(&self, tables: Option<&[RelationId]>) -> Vec<LoadReading> {
         let meters = self.0.load();
-        let wanted = meters.iter().filter(|(_, meter)| tables.is_none_or(|tables| tables.contains(&meter.table)));
-        wanted.filter_map(|(id, meter)| meter.read(*id, tables.is_some())).collect()
+        let selected = meters.iter().filter(|(_, meter)| tables.is_none_or(|tables| tables.contains(&meter.table)));
+        selected.filter_map(|(id, meter)| meter.read(*id, tables.is_some())).collect()
     }
 
-    fn count(&self, table: &Table, at: usize, operations: usize, key_of: impl Fn(usize) -> Option<Key>) {
+    fn count(&self, table: &Table, position: usize, operations: usize, key_of: impl Fn(usize) -> Option<Key>) {
         let meters = self.0.load();
-        if let Some(meter) = table.fragments.get(at).and_then(|fragment| meters.get(&fragment.id)) {
+        if let Some(meter) = table.fragments.get(position).and_then(|fragment| meters.get(&fragment.id)) {
             meter.count(operations, key_of);
         }
     }
 
     /// Counts a lookup by primary key.
-    pub(crate) fn count_key(&self, table: &Table, at: usize, key: &[Value]) {
-        self.count(table, at, 1, |_| fragmentation_key(table, &table.key, key));
+    pub(crate) fn count_key(&self, table: &Table, position: usize, key: &[Value]) {
+        self.count(table, position, 1, |_| fragmentation_key(table, &table.key, key));
     }
 
     /// Counts a scan of a fragment, by Atoll or as part of a query pushed down to its site.
-    pub(crate) fn count_scan(&self, table: &Table, at: usize, request: Option<&ScanRequest>) {
-        self.count(table, at, 1, |_| {
+    pub(crate) fn count_scan(&self, table: &Table, position: usize, request: Option<&ScanRequest>) {
+        self.count(table, position, 1, |_| {
             let ScanRequest { index, range, .. } = request?;
             let columns = index.map_or(Some(&table.key), |id| table.index(id).map(|index| &index.columns))?;
-            let of = |bound: &Bound<Key>| match bound {
+            let key_of_bound = |bound: &Bound<Key>| match bound {
                 Bound::Included(values) | Bound::Excluded(values) => fragmentation_key(table, columns, values),
                 Bound::Unbounded => None,
             };
-            let upper = of(&range.upper)?;
-            of(&range.lower).filter(|lower| same_values(lower, &upper))
+            let upper = key_of_bound(&range.upper)?;
+            key_of_bound(&range.lower).filter(|lower| same_values(lower, &upper))
         });
     }
 
     /// Counts row writes.
-    pub(crate) fn count_changes(&self, table: &Table, at: usize, changes: &[RowChange]) {
-        self.count(table, at, changes.len(), |n| {
+    pub(crate) fn count_changes(&self, table: &Table, position: usize, changes: &[RowChange]) {
+        self.count(table, position, changes.len(), |n| {
             let (RowChange::Insert(row) | RowChange::Update { new: row, .. } | RowChange::Delete(row)) = &changes[n];
             let positions = table.fragmentation_positions();
-            (!positions.is_empty()).then(|| positions.into_iter().map(|at| row[at].clone()).collect())
+            (!positions.is_empty()).then(|| positions.into_iter().map(|position| row[position].clone()).collect())
         });
     }
 }
 
 /// Extracts the fragmentation key from the values of `columns`, if they include it.
 fn fragmentation_key(table: &Table, columns: &[ColumnId], values: &[Value]) -> Option<Key> {
-    let value = |at: usize| values.get(columns.iter().position(|c| *c == table.columns[at].id)?).cloned();
+    let value = |position: usize| values.get(columns.iter().position(|c| *c == table.columns[position].id)?).cloned();
     table.fragmentation_positions().into_iter().map(value).collect::<Option<Key>>().filter(|key| !key.is_empty())
 }

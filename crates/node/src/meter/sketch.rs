@@ -53,18 +53,24 @@ impl HeavyHitters {
 
     pub(super) fn add(&mut self, key: &[Value], weight: u64) {
         let hash = hash_values(&key.iter().collect::<Vec<_>>());
-        if let Some(known) = self.0.iter_mut().find(|counter| counter.hash == hash && same_values(&counter.key, key)) {
-            known.count += weight;
+        if let Some(existing) = self.0.iter_mut().find(|counter| counter.hash == hash && same_values(&counter.key, key))
+        {
+            existing.count += weight;
         } else if self.0.len() < COUNTERS {
             self.0.push(Counter { hash, key: key.to_vec(), count: weight, inherited: 0 });
-        } else if let Some(lightest) = self.0.iter_mut().min_by_key(|counter| counter.count) {
-            *lightest = Counter { hash, key: key.to_vec(), count: lightest.count + weight, inherited: lightest.count };
+        } else if let Some(least_frequent) = self.0.iter_mut().min_by_key(|counter| counter.count) {
+            *least_frequent = Counter {
+                hash,
+                key: key.to_vec(),
+                count: least_frequent.count + weight,
+                inherited: least_frequent.count,
+            };
         }
     }
 
     /// Returns the most frequent keys in descending order of frequency. The counts exclude what a key inherited from
     /// the key that it replaced.
-    pub(super) fn heaviest(&self) -> Vec<(Key, u64)> {
+    pub(super) fn top_keys(&self) -> Vec<(Key, u64)> {
         let mut all: Vec<(&Key, u64)> = self.0.iter().map(|c| (&c.key, c.count - c.inherited)).collect();
         all.sort_by_key(|(_, count)| Reverse(*count));
         all.into_iter().take(TOP_KEYS).map(|(key, count)| (key.clone(), count)).collect()
@@ -78,18 +84,18 @@ pub(super) struct Sample(Vec<(u64, Key)>);
 impl Sample {
     /// Returns the reservoir slot for the operation with this sequence number, if it is sampled.
     pub(super) fn slot_for(number: u64, first: u64) -> Option<usize> {
-        let before = number.checked_sub(first)?;
-        let slot = if before < SAMPLE_SIZE {
-            before
+        let preceding = number.checked_sub(first)?;
+        let slot = if preceding < SAMPLE_SIZE {
+            preceding
         } else {
-            ((u128::from(split_mix(!number)) * u128::from(before + 1)) >> 64) as u64
+            ((u128::from(split_mix(!number)) * u128::from(preceding + 1)) >> 64) as u64
         };
         (slot < SAMPLE_SIZE).then_some(slot as usize)
     }
 
     pub(super) fn put(&mut self, slot: usize, number: u64, key: Key) {
         match self.0.get_mut(slot) {
-            Some(taken) => *taken = (number, key),
+            Some(entry) => *entry = (number, key),
             None => self.0.push((number, key)),
         }
     }
@@ -108,15 +114,15 @@ mod tests {
 
     #[test]
     fn finds_frequent_key_whose_period_matches_stride() {
-        let mut heavy = HeavyHitters::default();
+        let mut heavy_hitters = HeavyHitters::default();
         for number in 0..400_000 {
             let key = if number % STRIDE == 5 { -1 } else { number as i64 };
             if let Some(weight) = HeavyHitters::weight(number) {
-                heavy.add(&[Value::Int8(key)], weight);
+                heavy_hitters.add(&[Value::Int8(key)], weight);
             }
         }
-        let top = heavy.heaviest();
-        assert_eq!((heavy.0.len(), top.len(), &top[0].0), (COUNTERS, TOP_KEYS, &vec![Value::Int8(-1)]));
+        let top = heavy_hitters.top_keys();
+        assert_eq!((heavy_hitters.0.len(), top.len(), &top[0].0), (COUNTERS, TOP_KEYS, &vec![Value::Int8(-1)]));
         assert!((22_500..27_500).contains(&top[0].1), "{top:?}");
         assert!(top[1].1 <= STRIDE, "{top:?}");
     }

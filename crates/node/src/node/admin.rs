@@ -21,8 +21,8 @@ pub(super) struct Admin {
 
 #[dyn_async]
 impl Maintenance for Admin {
-    async fn move_fragment(&self, order: MoveRequest) -> Result<()> {
-        replicas::move_fragment(&self.replicas, order).await
+    async fn move_fragment(&self, request: MoveRequest) -> Result<()> {
+        replicas::move_fragment(&self.replicas, request).await
     }
 
     async fn cancel_move(&self, table: &str, fragment: &str) -> Result<()> {
@@ -35,18 +35,18 @@ impl Maintenance for Admin {
 
     async fn add_node(&self, address: &str) -> Result<()> {
         let term = self.node.role.term.as_ref().ok_or_else(replicas::not_clustered_error)?;
-        term.links().add(address).await
+        term.links().add_node(address).await
     }
 
-    async fn rebalance(&self, order: RebalanceRequest) -> Result<()> {
-        replicas::rebalance(&self.replicas, order).await
+    async fn rebalance(&self, request: RebalanceRequest) -> Result<()> {
+        replicas::rebalance(&self.replicas, request).await
     }
 
     async fn wait_until_marked_stale(&self, site: SiteId) -> Result<()> {
-        let definitions = self.node.catalog.current.load_full();
+        let catalog = self.node.catalog.current.load_full();
         match self.node.role.follower_term() {
             // A replica group has only lost its leader, and elects a new one automatically.
-            _ if definitions.is_group(site) && !definitions.can_mark_site_stale(site, false) => Ok(()),
+            _ if catalog.is_group(site) && !catalog.can_mark_site_stale(site, false) => Ok(()),
             Some(term) => term.call_coordinator(&NodeRequest::MarkStale(site)).await,
             None => replicas::mark_replicas_stale(&self.node, site).await,
         }

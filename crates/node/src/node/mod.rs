@@ -11,10 +11,10 @@ use crate::active_transactions::ActiveTransactions;
 use crate::admission::Admission;
 use crate::advisory::AdvisoryService;
 use crate::catalog::CatalogManager;
-use crate::change_counter::FragmentVersions;
 use crate::cluster_coordinator::ClusterCoordinator;
 use crate::context::{CatalogObserver, NodeContext};
 use crate::coordinator::{Coordinator, TransactionOptions};
+use crate::fragment_versions::FragmentVersions;
 use crate::home::Home;
 use crate::meter::Meters;
 use crate::minority::MinorityState;
@@ -55,7 +55,7 @@ const STANDALONE_NODE_ID: NodeId = NodeId(1);
 pub struct Node {
     context: Arc<NodeContext>,
     /// Set if this node is the cluster's coordinator.
-    lead: Option<Arc<ClusterCoordinator>>,
+    cluster_coordinator: Option<Arc<ClusterCoordinator>>,
     replicas: Arc<ReplicaManager>,
     splits: Arc<SplitManager>,
     sequences: Arc<SequenceService>,
@@ -99,12 +99,13 @@ impl Node {
     pub async fn open_with(environment: Box<dyn Environment>, options: TransactionOptions) -> Result<Arc<Node>> {
         let replicator = environment.replicator();
         let sites = Arc::new(Sites::new(environment));
-        let fresh = Catalog::initial();
-        let first = fresh.sites.values().next().ok_or_else(|| Error::internal("the initial catalog has no site"))?;
-        let home = sites.home(first)?;
+        let initial_catalog = Catalog::initial();
+        let first_site =
+            initial_catalog.sites.values().next().ok_or_else(|| Error::internal("the initial catalog has no site"))?;
+        let home = sites.home(first_site)?;
         let links = sites.links();
         let follower_term = match &links {
-            Some(links) if links.coordinator_node() != links.me() => Some(Term::enter(links.clone()).await?),
+            Some(links) if links.coordinator_node() != links.me() => Some(Term::join(links.clone()).await?),
             _ => None,
         };
         let guard = TermEntryGuard(follower_term.clone());
@@ -112,28 +113,28 @@ impl Node {
             links.wait_until_caught_up().await?;
         }
         let state = sites.minority_state();
-        let StartupState { recovered, catalog, purges, row_ids } = match &state {
-            Some(remains) => StartupState::in_minority(remains),
+        let StartupState { recovered, catalog, purges, next_row_id } = match &state {
+            Some(minority) => StartupState::in_minority(minority),
             None => {
                 let me = links.as_ref().map_or(STANDALONE_NODE_ID, |links| links.me());
                 StartupState::read(&*home, me, follower_term.as_deref()).await?
             }
         };
         let me = recovered.me;
-        sites.set_incarnation(me.run);
+        sites.set_incarnation(me.number);
         let is_relocated = sites.start_ownership(recovered.cluster, &home).await?;
-        let (lead, term) = match (links, follower_term) {
+        let (cluster_coordinator, term) = match (links, follower_term) {
             (Some(links), None) => {
-                let (lead, term) = ClusterCoordinator::begin(links, me);
-                (Some(lead), Some(term))
+                let (cluster_coordinator, term) = ClusterCoordinator::begin(links, me);
+                (Some(cluster_coordinator), Some(term))
             }
             (_, follower_term) => (None, follower_term),
         };
 
         for site in catalog.sites.values() {
-            sites.ensure(site)?;
+            sites.ensure_open(site)?;
         }
-        if lead.is_some() && state.is_none() {
+        if cluster_coordinator.is_some() && state.is_none() {
             // Fence all other nodes. None of them has entered this term yet.
             sites.fence_databases(FenceTarget::AllOthers).await;
         }
@@ -150,12 +151,12 @@ impl Node {
             active: ActiveTransactions::new(),
             admission: Admission::default(),
             sequences: Sequences::default(),
-            changes: FragmentVersions::default(),
+            fragment_versions: FragmentVersions::default(),
             meters: Meters::default(),
             replicator,
             observers: OnceLock::new(),
         });
-        let node = Node::start(context, lead, row_ids);
+        let node = Node::start(context, cluster_coordinator, next_row_id);
         if node.context.role.term.is_none() {
             node.context.sites.ownership.await_takeover(is_relocated).await;
         }
@@ -164,15 +165,19 @@ impl Node {
     }
 
     /// Creates the services and starts their background tasks.
-    fn start(context: Arc<NodeContext>, lead: Option<Arc<ClusterCoordinator>>, next_row_id: i64) -> Arc<Node> {
-        let replicas = ReplicaManager::new(context.clone(), lead.clone());
+    fn start(
+        context: Arc<NodeContext>,
+        cluster_coordinator: Option<Arc<ClusterCoordinator>>,
+        next_row_id: i64,
+    ) -> Arc<Node> {
+        let replicas = ReplicaManager::new(context.clone(), cluster_coordinator.clone());
         let splits = SplitManager::new(context.clone());
         context
             .observers
             .get_or_init(|| vec![Arc::downgrade(&replicas) as Weak<dyn CatalogObserver>, Arc::downgrade(&splits) as _]);
-        publish::initial(&context);
-        if let Some(lead) = &lead {
-            lead.set_node(Arc::downgrade(&context));
+        publish::apply_initial(&context);
+        if let Some(cluster_coordinator) = &cluster_coordinator {
+            cluster_coordinator.set_node(Arc::downgrade(&context));
         }
         if context.role.runs_maintenance() {
             tokio::spawn(purge::run(Arc::downgrade(&context)));
@@ -187,7 +192,7 @@ impl Node {
             admin: Arc::new(Admin { node: context.clone(), replicas: replicas.clone() }),
             views: Arc::new(Views { node: context.clone(), replicas: replicas.clone(), splits: splits.clone() }),
             context,
-            lead,
+            cluster_coordinator,
             replicas,
             splits,
         })
@@ -229,9 +234,9 @@ impl Node {
     /// Returns the state needed to continue in minority mode after leaving a term. Returns `None` if the node cannot be
     /// sure that its catalog is current.
     pub fn minority_state(&self) -> Option<MinorityState> {
-        let row_ids = self.sequences.row_ids(0);
+        let next_row_id = self.sequences.row_ids(0);
         if let Some(state) = &self.context.role.minority {
-            return Some(MinorityState { row_ids, ..state.clone() });
+            return Some(MinorityState { next_row_id, ..state.clone() });
         }
         let term = self.context.role.term.as_ref()?;
         // With an exclusive lock, the node may have made a catalog change whose outcome is unknown.
@@ -240,21 +245,21 @@ impl Node {
             cluster: self.context.coordinator.cluster(),
             epoch: term.links().epoch(),
             catalog: self.catalog(),
-            row_ids,
-            since: term.follower_lease_expiry(),
+            next_row_id,
+            lease_expiry: term.follower_lease_expiry(),
             in_doubt: BTreeSet::new(),
         })
     }
 
-    /// Takes the replicas of a node that has lost its store out of service: see [`CatalogCommand::LoseSite`].
+    /// Takes the replicas of a node that has lost its store out of service: see [`CatalogCommand::MarkSiteDataLost`].
     ///
     /// # Errors
     /// Any error from changing the catalog. The call can be repeated.
     ///
-    /// [`CatalogCommand::LoseSite`]: atoll_model::CatalogCommand::LoseSite
-    pub async fn report_lost_node(&self, lost: NodeId) -> Result<()> {
-        let definitions = self.context.catalog.current.load_full();
-        for site in definitions.sites.values().filter(|site| site.node() == Some(lost)) {
+    /// [`CatalogCommand::MarkSiteDataLost`]: atoll_model::CatalogCommand::MarkSiteDataLost
+    pub async fn report_lost_node(&self, node_id: NodeId) -> Result<()> {
+        let catalog = self.context.catalog.current.load_full();
+        for site in catalog.sites.values().filter(|site| site.node() == Some(node_id)) {
             replicas::report_lost_site(&self.context, site.id).await?;
         }
         Ok(())

@@ -21,14 +21,14 @@ impl RpcHandler for Node {
         match wire::decode(epoch, &request)? {
             NodeRequest::Catalog { stored, dropped } => {
                 let catalog = persist::decode::<Catalog>("catalog", CATALOG_FORMAT, &stored)?;
-                publish::received(node, catalog, dropped);
+                publish::apply_received(node, catalog, dropped);
                 wire::encode(epoch, &())
             }
-            NodeRequest::Purged(done) => {
-                node.catalog.forget_purged(&done);
+            NodeRequest::Purged(purged) => {
+                node.catalog.remove_completed_purges(&purged);
                 wire::encode(epoch, &())
             }
-            NodeRequest::Overdue(participants) => {
+            NodeRequest::UnappliedCommits(participants) => {
                 term.mark_unapplied(Some(&participants));
                 wire::encode(epoch, &())
             }
@@ -51,8 +51,8 @@ impl RpcHandler for Node {
             }
             NodeRequest::Repair(repair) => wire::encode(epoch, &self.admin.repair(repair).await?),
             NodeRequest::Moves => wire::encode(epoch, &self.views.local_moves()),
-            NodeRequest::Rebalance { leaving, remove, wait } => {
-                wire::encode(epoch, &self.admin.rebalance(RebalanceRequest { leaving, remove, wait }).await?)
+            NodeRequest::Rebalance { leaving: drained_node, remove, wait } => {
+                wire::encode(epoch, &self.admin.rebalance(RebalanceRequest { drained_node, remove, wait }).await?)
             }
             NodeRequest::Transactions => wire::encode(epoch, &self.views.local_transactions()),
             NodeRequest::Waits => wire::encode(epoch, &node.deadlocks().local_waits()),
@@ -89,13 +89,13 @@ impl RpcHandler for Node {
         .inspect_err(|error| tracing::debug!(node = %from, %error, "could not handle a request from another node"))
     }
 
-    async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
+    async fn handle_stream(&self, from: NodeId, request: Bytes, stream: RpcStream) -> Result<()> {
         let node = &self.context;
         let term = node.role.term.as_ref().ok_or_else(term_ended)?;
-        let serving = async {
-            match wire::decode(term.links().epoch(), &opening)? {
-                StreamRequest::Enter { writer } => match &self.lead {
-                    Some(lead) => lead.admit(node, from, writer, stream).await,
+        let handler = async {
+            match wire::decode(term.links().epoch(), &request)? {
+                StreamRequest::Enter { writer } => match &self.cluster_coordinator {
+                    Some(cluster_coordinator) => cluster_coordinator.admit(node, from, writer, stream).await,
                     None => Err(term_ended()),
                 },
                 StreamRequest::Read(participants) => {
@@ -106,7 +106,7 @@ impl RpcHandler for Node {
             }
         };
         tokio::select! {
-            served = serving => served,
+            result = handler => result,
             () = term.ended() => Err(term_ended()),
         }
     }

@@ -48,10 +48,16 @@ impl ClusterViews for Views {
     }
 
     async fn waits(&self) -> Vec<(NodeTransactionId, NodeTransactionId)> {
-        let at = |(run, number): crate::deadlocks::ClusterTxnId| {
-            ((run != self.node.coordinator.me()).then_some(run.node), number)
+        let to_view_id = |(incarnation, number): crate::deadlocks::ClusterTxnId| {
+            ((incarnation != self.node.coordinator.me()).then_some(incarnation.node), number)
         };
-        self.node.deadlocks().all_waits().await.into_iter().map(|(waits, holder)| (at(waits), at(holder))).collect()
+        self.node
+            .deadlocks()
+            .all_waits()
+            .await
+            .into_iter()
+            .map(|(waiter, holder)| (to_view_id(waiter), to_view_id(holder)))
+            .collect()
     }
 
     async fn leaderless_replicas(&self) -> Vec<LeaderlessReplicaInfo> {
@@ -73,18 +79,18 @@ impl ClusterViews for Views {
     }
 
     async fn transactions_log(&self) -> Vec<EndedTransaction> {
-        let (mut all, stamps) = tokio::join!(
+        let (mut all, timestamps) = tokio::join!(
             self.node
                 .role
                 .gather_from_peers(self.node.coordinator.ended_transactions(), &NodeRequest::EndedTransactions),
             self.node.role.gather_from_peers(vec![], &NodeRequest::CommitTimestamps)
         );
         // The timestamps of other nodes' transactions arrive in a separate response.
-        let stamps: HashMap<String, Timestamp> = stamps.into_iter().collect();
+        let timestamps: HashMap<String, Timestamp> = timestamps.into_iter().collect();
         for transaction in &mut all {
-            transaction.timestamp = transaction.timestamp.or_else(|| stamps.get(&transaction.name).copied());
+            transaction.timestamp = transaction.timestamp.or_else(|| timestamps.get(&transaction.name).copied());
         }
-        all.sort_by_key(|transaction| std::cmp::Reverse(transaction.ended));
+        all.sort_by_key(|transaction| std::cmp::Reverse(transaction.ended_at));
         // Entries loaded from the store at the start of a term appear on several nodes.
         all.dedup_by(|a, b| a.name == b.name);
         all
@@ -92,7 +98,7 @@ impl ClusterViews for Views {
 
     async fn groups(&self) -> Vec<GroupInfo> {
         let catalog = self.node.catalog.current.load().catalog.clone();
-        let known = match self.node.role.follower_term().filter(|_| catalog.groups().next().is_some()) {
+        let result = match self.node.role.follower_term().filter(|_| catalog.groups().next().is_some()) {
             Some(term) => term.call(term.links().coordinator_node(), &NodeRequest::Groups).await,
             None => self
                 .node
@@ -100,7 +106,7 @@ impl ClusterViews for Views {
                 .check_majority()
                 .map(|()| self.node.sites.groups().values().filter_map(|g| g.info()).collect()),
         };
-        known.unwrap_or_else(|error| {
+        result.unwrap_or_else(|error| {
             catalog.groups().filter_map(|group| groups::unavailable_group(group, &error)).collect()
         })
     }

@@ -5,9 +5,9 @@
 //! running owner, it rejects all further use of the site.
 
 use super::GuardContext;
-use super::mark::{Comparison, MarkerRecord, OwnershipMarker};
+use super::marker::{Comparison, MarkerRecord, OwnershipMarker};
 use atoll_model::{Error, ErrorKind, Result, Site as Definition};
-use atoll_ports::site::{PreparedName, Site, StoredMark};
+use atoll_ports::site::{PreparedName, Site, StoredOwnershipMarker};
 use atoll_protocol::Gid;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -37,9 +37,9 @@ const MAX_CHECK_ATTEMPTS: usize = 3;
 
 /// The result of the last check.
 #[derive(Clone, Debug)]
-pub(super) enum Status {
+pub(super) enum GuardStatus {
     /// The site may be used.
-    Open,
+    Usable,
     /// No check has finished yet, or the guard is waiting to determine whether the previous owner is still running.
     Pending,
     /// The check failed, usually because the site is down.
@@ -47,16 +47,16 @@ pub(super) enum Status {
     /// The site holds prepared transactions that are newer than the data directory.
     Unresolved(Error),
     /// The site was emptied or restored, and the catalog does not record that yet.
-    Lost,
+    DataLost,
     /// The site is newer than the data directory, and the directory's replicas are not marked stale yet.
     Newer,
     /// Another server uses the site.
-    Refused,
+    OwnedByOther,
 }
 
 /// The reason for a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Purpose {
+pub(super) enum CheckPurpose {
     /// Verifies the marker and leaves a current one unchanged. For callers with a short deadline.
     Inspect,
     /// Verifies the marker, and writes it only if this incarnation does not own the site yet.
@@ -83,7 +83,7 @@ struct Observation {
 #[derive(Default)]
 struct CheckState {
     /// Start time of the last finished check.
-    began: Option<Instant>,
+    last_check_started_at: Option<Instant>,
     /// True once this incarnation has written a marker.
     is_owner: bool,
     observation: Option<Observation>,
@@ -102,12 +102,12 @@ pub(super) struct OwnershipGuard {
     /// False if the catalog places no replica directly on the site. Replica groups rebuild their own members.
     pub(super) has_replicas: AtomicBool,
     context: Arc<GuardContext>,
-    status: Mutex<Status>,
+    status: Mutex<GuardStatus>,
     state: tokio::sync::Mutex<CheckState>,
     /// True if the site needs a marker. A site that is only read does not.
-    needs_mark: AtomicBool,
+    needs_marker: AtomicBool,
     /// The value of `needs_marker` that the last check used. While the two differ, users of the site wait for a check.
-    checked_needs_mark: AtomicBool,
+    checked_needs_marker: AtomicBool,
     is_retired: AtomicBool,
 }
 
@@ -120,21 +120,21 @@ impl OwnershipGuard {
             is_monitored: AtomicBool::new(false),
             has_replicas: AtomicBool::new(true),
             context,
-            status: Mutex::new(Status::Pending),
+            status: Mutex::new(GuardStatus::Pending),
             state: tokio::sync::Mutex::default(),
-            needs_mark: AtomicBool::new(false),
-            checked_needs_mark: AtomicBool::new(false),
+            needs_marker: AtomicBool::new(false),
+            checked_needs_marker: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
         }
     }
 
-    pub(super) fn status(&self) -> Status {
+    pub(super) fn status(&self) -> GuardStatus {
         self.status.lock().clone()
     }
 
     /// Makes the guard create a marker if the site has none.
-    pub(super) fn require_mark(&self) {
-        if !self.needs_mark.swap(true, Ordering::Relaxed) {
+    pub(super) fn require_marker(&self) {
+        if !self.needs_marker.swap(true, Ordering::Relaxed) {
             self.wake.notify_one();
         }
     }
@@ -150,32 +150,34 @@ impl OwnershipGuard {
 
     /// Succeeds if the site may be used. Reuses the result of the last check if it was successful.
     pub(super) async fn admit(&self, site: &dyn Site) -> Result<()> {
-        let is_checked = self.checked_needs_mark.load(Ordering::Relaxed) == self.needs_mark.load(Ordering::Relaxed);
-        if is_checked && matches!(self.status(), Status::Open) {
+        let is_checked = self.checked_needs_marker.load(Ordering::Relaxed) == self.needs_marker.load(Ordering::Relaxed);
+        if is_checked && matches!(self.status(), GuardStatus::Usable) {
             return Ok(());
         }
         // Boxed to keep the future of every statement small.
-        Box::pin(self.verify(site, Purpose::Verify)).await
+        Box::pin(self.verify(site, CheckPurpose::Verify)).await
     }
 
     /// Succeeds if a new check finds that the site may be used. Waits while the previous owner is being observed.
-    pub(super) async fn verify(&self, site: &dyn Site, purpose: Purpose) -> Result<()> {
+    pub(super) async fn verify(&self, site: &dyn Site, purpose: CheckPurpose) -> Result<()> {
         let name = &self.definition.name;
         let unavailable = |message: String| Error::new(ErrorKind::SiteUnavailable, message);
         loop {
             return match self.check(site, purpose).await {
-                Status::Open => Ok(()),
-                Status::Pending | Status::Newer if self.is_retired() => {
+                GuardStatus::Usable => Ok(()),
+                GuardStatus::Pending | GuardStatus::Newer if self.is_retired() => {
                     Err(unavailable(format!("site \"{name}\" is being closed")))
                 }
-                Status::Pending | Status::Newer => {
+                GuardStatus::Pending | GuardStatus::Newer => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     continue;
                 }
-                Status::Failed(error) | Status::Unresolved(error) => Err(error),
-                Status::Lost => Err(unavailable(format!("site \"{name}\" was emptied or restored from a backup"))
-                    .hint("Retry shortly. Its replicas are rebuilt from other sites where that is possible.")),
-                Status::Refused => Err(unavailable(format!("site \"{name}\" is in use by another server"))
+                GuardStatus::Failed(error) | GuardStatus::Unresolved(error) => Err(error),
+                GuardStatus::DataLost => {
+                    Err(unavailable(format!("site \"{name}\" was emptied or restored from a backup"))
+                        .hint("Retry shortly. Its replicas are rebuilt from other sites where that is possible."))
+                }
+                GuardStatus::OwnedByOther => Err(unavailable(format!("site \"{name}\" is in use by another server"))
                     .detail("That server's data directory and this one are copies of each other.")
                     .hint("Stop the other server and restart this one, or use ALTER SITE to name another database.")),
             };
@@ -183,48 +185,57 @@ impl OwnershipGuard {
     }
 
     /// Reads the marker through `site`, acts on it, and returns the new status.
-    pub(super) async fn check(&self, site: &dyn Site, purpose: Purpose) -> Status {
+    pub(super) async fn check(&self, site: &dyn Site, purpose: CheckPurpose) -> GuardStatus {
         let requested_at = Instant::now();
         let mut state = self.state.lock().await;
-        let before = self.status();
-        let is_fresh = purpose == Purpose::Verify && state.began.is_some_and(|began| began > requested_at);
-        let is_retired = self.is_retired() && purpose != Purpose::Release;
-        if is_fresh || is_retired || matches!(before, Status::Refused) {
-            return before;
+        let previous = self.status();
+        let is_fresh = purpose == CheckPurpose::Verify
+            && state.last_check_started_at.is_some_and(|started_at| started_at > requested_at);
+        let is_retired = self.is_retired() && purpose != CheckPurpose::Release;
+        if is_fresh || is_retired || matches!(previous, GuardStatus::OwnedByOther) {
+            return previous;
         }
-        let began = Instant::now();
-        let needs_mark = self.needs_mark.load(Ordering::Relaxed);
-        let outcome = tokio::time::timeout(CHECK_TIMEOUT, self.examine(&mut state, site, purpose)).await;
-        let status = match outcome.unwrap_or_else(|_| Err(self.unconfirmed("the check timed out"))) {
+        let started_at = Instant::now();
+        let needs_marker = self.needs_marker.load(Ordering::Relaxed);
+        let outcome = tokio::time::timeout(CHECK_TIMEOUT, self.read_and_handle_marker(&mut state, site, purpose)).await;
+        let status = match outcome.unwrap_or_else(|_| Err(self.unconfirmed_error("the check timed out"))) {
             Ok(status) => status,
-            Err(error) if purpose == Purpose::Confirm => return Status::Failed(error),
+            Err(error) if purpose == CheckPurpose::Confirm => return GuardStatus::Failed(error),
             // An error such as a full disk or an exhausted connection pool does not affect ownership.
-            Err(_) if matches!(before, Status::Open) => Status::Open,
-            Err(error) => Status::Failed(error),
+            Err(_) if matches!(previous, GuardStatus::Usable) => GuardStatus::Usable,
+            Err(error) => GuardStatus::Failed(error),
         };
-        if purpose != Purpose::Inspect {
-            state.began = Some(began);
-            self.checked_needs_mark.store(needs_mark, Ordering::Relaxed);
+        if purpose != CheckPurpose::Inspect {
+            state.last_check_started_at = Some(started_at);
+            self.checked_needs_marker.store(needs_marker, Ordering::Relaxed);
         }
-        self.log_change(&before, &status);
-        if matches!((&before, &status), (Status::Open, Status::Lost) | (Status::Pending, Status::Newer)) {
+        self.log_change(&previous, &status);
+        if matches!(
+            (&previous, &status),
+            (GuardStatus::Usable, GuardStatus::DataLost) | (GuardStatus::Pending, GuardStatus::Newer)
+        ) {
             self.wake.notify_one();
         }
         *self.status.lock() = status.clone();
         status
     }
 
-    async fn examine(&self, state: &mut CheckState, site: &dyn Site, purpose: Purpose) -> Result<Status> {
-        let name = self.context.mark_name(self.definition.id);
-        let mut failure = self.unconfirmed("the coordinator has not claimed it");
+    async fn read_and_handle_marker(
+        &self,
+        state: &mut CheckState,
+        site: &dyn Site,
+        purpose: CheckPurpose,
+    ) -> Result<GuardStatus> {
+        let name = self.context.marker_name(self.definition.id);
+        let mut failure = self.unconfirmed_error("the coordinator has not claimed it");
         for _ in 0..MAX_CHECK_ATTEMPTS {
-            let stored = match site.read_mark(&name).await {
-                Ok(StoredMark::Present(text)) => Some(text),
-                Ok(StoredMark::Absent) => None,
+            let stored = match site.read_ownership_marker(&name).await {
+                Ok(StoredOwnershipMarker::Present(text)) => Some(text),
+                Ok(StoredOwnershipMarker::Absent) => None,
                 // A standby's marker can lag by any amount. It is checked once the standby is promoted.
-                Ok(StoredMark::Inaccessible) => {
+                Ok(StoredOwnershipMarker::Inaccessible) => {
                     state.observation = None;
-                    return Ok(Status::Open);
+                    return Ok(GuardStatus::Usable);
                 }
                 Err(error) if error.kind() == ErrorKind::SiteUnavailable => {
                     // The previous owner could not renew its marker during the outage either.
@@ -234,72 +245,75 @@ impl OwnershipGuard {
                 }
                 Err(error) => return Err(error),
             };
-            if let Some(status) = self.act(state, site, purpose, stored.as_deref()).await? {
+            if let Some(status) = self.handle_marker(state, site, purpose, stored.as_deref()).await? {
                 return Ok(status);
             }
         }
-        Ok(Status::Failed(failure))
+        Ok(GuardStatus::Failed(failure))
     }
 
     /// Acts on the site's stored marker. Returns `None` if the marker must be read again.
-    async fn act(
+    async fn handle_marker(
         &self,
         state: &mut CheckState,
         site: &dyn Site,
-        purpose: Purpose,
+        purpose: CheckPurpose,
         stored: Option<&str>,
-    ) -> Result<Option<Status>> {
+    ) -> Result<Option<GuardStatus>> {
         let GuardContext { holder, directory, writes_markers, is_replicated, .. } = *self.context;
         let name = &self.definition.name;
         // A corrupt marker is treated as missing.
-        let found: Option<OwnershipMarker> = stored.and_then(|text| serde_json::from_str(text).ok());
+        let site_marker: Option<OwnershipMarker> = stored.and_then(|text| serde_json::from_str(text).ok());
         let record = self.context.load(self.definition.id).await?;
-        let is_own = found.is_some_and(|mark| mark.holder == holder);
-        let comparison = match record.compare(found) {
+        let is_own = site_marker.is_some_and(|marker| marker.holder == holder);
+        let comparison = match record.compare(site_marker) {
             Comparison::Ahead if is_own => Comparison::Current,
             other => other,
         };
         if !writes_markers {
-            return Ok((comparison == Comparison::Current).then_some(Status::Open));
+            return Ok((comparison == Comparison::Current).then_some(GuardStatus::Usable));
         }
         if state.is_owner && comparison == Comparison::Ahead {
-            return Ok(Some(Status::Refused));
+            return Ok(Some(GuardStatus::OwnedByOther));
         }
         if !state.is_owner
-            && record.owner_may_run(found, directory, is_replicated)
-            && let Some(status) = observe(&mut state.observation, found)
+            && record.owner_may_run(site_marker, directory, is_replicated)
+            && let Some(status) = observe_previous_owner(&mut state.observation, site_marker)
         {
             return Ok(Some(status));
         }
         match comparison {
             Comparison::Current => {
-                let is_needed = found.is_some() || self.needs_mark.load(Ordering::Relaxed);
+                let is_needed = site_marker.is_some() || self.needs_marker.load(Ordering::Relaxed);
                 let is_due = match purpose {
-                    Purpose::Inspect => false,
-                    Purpose::Verify | Purpose::Confirm => !state.is_owner,
-                    Purpose::Renew | Purpose::AcceptLoss | Purpose::TakeOver => true,
-                    Purpose::Release => state.is_owner,
+                    CheckPurpose::Inspect => false,
+                    CheckPurpose::Verify | CheckPurpose::Confirm => !state.is_owner,
+                    CheckPurpose::Renew | CheckPurpose::AcceptLoss | CheckPurpose::TakeOver => true,
+                    CheckPurpose::Release => state.is_owner,
                 };
-                if !is_needed || !is_due || state.denied_at.is_some_and(|at| at.elapsed() < DENIED_RETRY_DELAY) {
-                    return Ok(Some(Status::Open));
+                if !is_needed
+                    || !is_due
+                    || state.denied_at.is_some_and(|denied_at| denied_at.elapsed() < DENIED_RETRY_DELAY)
+                {
+                    return Ok(Some(GuardStatus::Usable));
                 }
             }
-            Comparison::Behind if purpose != Purpose::AcceptLoss && self.has_replicas.load(Ordering::Relaxed) => {
-                return Ok(Some(Status::Lost));
+            Comparison::Behind if purpose != CheckPurpose::AcceptLoss && self.has_replicas.load(Ordering::Relaxed) => {
+                return Ok(Some(GuardStatus::DataLost));
             }
-            Comparison::Behind => self.require_mark(),
+            Comparison::Behind => self.require_marker(),
             Comparison::Ahead => {
-                if let Some(error) = self.unresolved(site).await? {
-                    return Ok(Some(Status::Unresolved(error)));
+                if let Some(error) = self.unresolved_transactions_error(site).await? {
+                    return Ok(Some(GuardStatus::Unresolved(error)));
                 }
-                if purpose != Purpose::TakeOver && self.has_replicas.load(Ordering::Relaxed) {
-                    return Ok(Some(Status::Newer));
+                if purpose != CheckPurpose::TakeOver && self.has_replicas.load(Ordering::Relaxed) {
+                    return Ok(Some(GuardStatus::Newer));
                 }
                 tracing::warn!(site = name, "the data directory is older than the site; taking the site over");
             }
         }
-        let next = record.next(found, holder, directory, purpose == Purpose::Release);
-        match self.write(site, &record, (stored, found), next).await {
+        let next = record.next(site_marker, holder, directory, purpose == CheckPurpose::Release);
+        match self.write(site, &record, (stored, site_marker), next).await {
             Ok(true) => state.is_owner = true,
             Ok(false) => return Ok(None),
             // The site is usable without a marker.
@@ -310,7 +324,7 @@ impl OwnershipGuard {
             }
             Err(error) => tracing::debug!(site = name, %error, "could not write the ownership marker"),
         }
-        Ok(Some(Status::Open))
+        Ok(Some(GuardStatus::Usable))
     }
 
     /// Replaces the site's marker. Returns false if the site no longer holds `stored`.
@@ -318,26 +332,26 @@ impl OwnershipGuard {
         &self,
         site: &dyn Site,
         record: &MarkerRecord,
-        (stored, found): (Option<&str>, Option<OwnershipMarker>),
+        (stored, site_marker): (Option<&str>, Option<OwnershipMarker>),
         next: OwnershipMarker,
     ) -> Result<bool> {
         let id = self.definition.id;
         let text = serde_json::to_string(&next)
             .map_err(|e| Error::internal(format!("could not encode ownership marker: {e}")))?;
-        self.context.store(id, &record.announcing(found, next)).await?;
-        if !site.swap_mark(&self.context.mark_name(id), stored, &text).await? {
+        self.context.store(id, &record.with_pending(site_marker, next)).await?;
+        if !site.swap_ownership_marker(&self.context.marker_name(id), stored, &text).await? {
             return Ok(false);
         }
         // A regular renewal is confirmed by the next one.
-        if found.is_none_or(|mark| next.count - mark.count > 1) {
-            self.context.store(id, &MarkerRecord::confirming(next)).await?;
+        if site_marker.is_none_or(|marker| next.count - marker.count > 1) {
+            self.context.store(id, &MarkerRecord::with_confirmed(next)).await?;
         }
         Ok(true)
     }
 
     /// Returns an error if the site holds prepared transactions of this database. An outdated directory lacks their
     /// decisions, so presuming an abort could undo half of a committed transaction.
-    async fn unresolved(&self, site: &dyn Site) -> Result<Option<Error>> {
+    async fn unresolved_transactions_error(&self, site: &dyn Site) -> Result<Option<Error>> {
         let parse = |name: &PreparedName| name.as_str().parse::<Gid>().ok();
         let is_own =
             |gid: &Gid| gid.transaction.cluster == self.context.cluster && gid.participant == site.participant();
@@ -353,18 +367,19 @@ impl OwnershipGuard {
         Ok(Some(error))
     }
 
-    fn unconfirmed(&self, cause: &str) -> Error {
+    fn unconfirmed_error(&self, cause: &str) -> Error {
         let message = format!("could not confirm ownership of site \"{}\": {cause}", self.definition.name);
         Error::new(ErrorKind::SiteUnavailable, message)
     }
 
-    fn log_change(&self, before: &Status, now: &Status) {
+    fn log_change(&self, previous: &GuardStatus, current: &GuardStatus) {
         let site = &self.definition.name;
-        match (before, now) {
-            (Status::Lost, Status::Lost) | (Status::Unresolved(_), Status::Unresolved(_)) => {}
-            (_, Status::Lost) => tracing::error!(site, "the site was emptied or restored from a backup"),
-            (_, Status::Unresolved(error)) => tracing::error!(site, %error, "the site needs an administrator"),
-            (_, Status::Refused) => tracing::error!(
+        match (previous, current) {
+            (GuardStatus::DataLost, GuardStatus::DataLost)
+            | (GuardStatus::Unresolved(_), GuardStatus::Unresolved(_)) => {}
+            (_, GuardStatus::DataLost) => tracing::error!(site, "the site was emptied or restored from a backup"),
+            (_, GuardStatus::Unresolved(error)) => tracing::error!(site, %error, "the site needs an administrator"),
+            (_, GuardStatus::OwnedByOther) => tracing::error!(
                 site,
                 "the site is in use by another server that runs on a copy of this data directory; not using it"
             ),
@@ -374,15 +389,19 @@ impl OwnershipGuard {
 }
 
 /// Observes the marker of a previous owner. Returns `None` once that owner is considered dead.
-fn observe(observation: &mut Option<Observation>, found: Option<OwnershipMarker>) -> Option<Status> {
-    let count = found.map_or(0, |mark| mark.count);
-    let seen = observation.get_or_insert_with(|| Observation { count, since: Instant::now(), has_advanced: false });
+fn observe_previous_owner(
+    observation: &mut Option<Observation>,
+    site_marker: Option<OwnershipMarker>,
+) -> Option<GuardStatus> {
+    let count = site_marker.map_or(0, |marker| marker.count);
+    let last_observation =
+        observation.get_or_insert_with(|| Observation { count, since: Instant::now(), has_advanced: false });
     // A single increment can be the last write of an owner that has since died.
-    if count > seen.count && seen.has_advanced {
-        return Some(Status::Refused);
+    if count > last_observation.count && last_observation.has_advanced {
+        return Some(GuardStatus::OwnedByOther);
     }
-    if count != seen.count {
-        *seen = Observation { count, since: Instant::now(), has_advanced: count > seen.count };
+    if count != last_observation.count {
+        *last_observation = Observation { count, since: Instant::now(), has_advanced: count > last_observation.count };
     }
-    (seen.since.elapsed() < TAKEOVER_DELAY).then_some(Status::Pending)
+    (last_observation.since.elapsed() < TAKEOVER_DELAY).then_some(GuardStatus::Pending)
 }

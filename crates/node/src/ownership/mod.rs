@@ -8,7 +8,7 @@
 //! reverted to an older value is not used until the catalog records the data loss.
 
 mod guard;
-mod mark;
+mod marker;
 mod site;
 
 use crate::persist;
@@ -19,8 +19,8 @@ use atoll_model::{Catalog, ClusterId, Result, Site as Definition, SiteEngine, Si
 use atoll_ports::cluster::DataDirectory;
 use atoll_ports::site::{Branch, BranchOptions, ParticipantId, Site};
 use futures::future::join_all;
-use guard::{OwnershipGuard, Purpose, RENEWAL_INTERVAL, RETRY_INTERVAL, Status, TAKEOVER_DELAY};
-use mark::MarkerRecord;
+use guard::{CheckPurpose, GuardStatus, OwnershipGuard, RENEWAL_INTERVAL, RETRY_INTERVAL, TAKEOVER_DELAY};
+use marker::MarkerRecord;
 use parking_lot::RwLock;
 use site::GuardedSite;
 use std::collections::{BTreeSet, HashMap};
@@ -43,10 +43,10 @@ pub(crate) trait DataLossHandler: Send + Sync {
     fn uses_site(&self, site: SiteId) -> bool;
 
     /// Takes the replicas of a site that lost data out of service, and recreates its missing tables through `probe`.
-    async fn site_lost_data(&self, site: SiteId, probe: &dyn Site) -> Result<()>;
+    async fn handle_data_loss(&self, site: SiteId, probe: &dyn Site) -> Result<()>;
 
     /// Rebuilds the embedded replicas that are older than those at `site`.
-    async fn site_is_newer(&self, site: SiteId) -> Result<()>;
+    async fn handle_newer_site(&self, site: SiteId) -> Result<()>;
 }
 
 /// State shared by all guards of one incarnation.
@@ -67,7 +67,7 @@ struct GuardContext {
 impl GuardContext {
     /// Returns the name of a site's marker, which is unique because several sites and Atoll databases can share a
     /// schema.
-    fn mark_name(&self, site: SiteId) -> String {
+    fn marker_name(&self, site: SiteId) -> String {
         format!("{}/{site}", self.cluster)
     }
 
@@ -160,8 +160,9 @@ impl Ownership {
         let guard = Arc::new(OwnershipGuard::new(context.clone(), definition.clone(), open()?));
         let mut guards = self.guards.write();
         // Two tasks can open the same site at once.
-        let is_known = guards.get(&definition.id).is_some_and(|known| known.definition.options == definition.options);
-        if !is_known && let Some(old) = guards.insert(definition.id, guard) {
+        let is_registered =
+            guards.get(&definition.id).is_some_and(|existing| existing.definition.options == definition.options);
+        if !is_registered && let Some(old) = guards.insert(definition.id, guard) {
             old.retire();
         }
         Ok(())
@@ -179,7 +180,7 @@ impl Ownership {
         self.guards.read().get(&site).cloned()
     }
 
-    fn guard_of(&self, participant: ParticipantId) -> Option<Arc<OwnershipGuard>> {
+    fn guard_of_participant(&self, participant: ParticipantId) -> Option<Arc<OwnershipGuard>> {
         self.guards.read().values().find(|guard| guard.probe.participant() == participant).cloned()
     }
 
@@ -188,21 +189,21 @@ impl Ownership {
     }
 
     /// Ensures that a site gets a marker, because a transaction is being prepared there.
-    pub(crate) fn require_mark(&self, participant: ParticipantId) {
-        if let Some(guard) = self.guard_of(participant) {
-            guard.require_mark();
+    pub(crate) fn require_marker(&self, participant: ParticipantId) {
+        if let Some(guard) = self.guard_of_participant(participant) {
+            guard.require_marker();
         }
     }
 
     /// Returns true if a site has prepared transactions that are newer than the decision log.
     pub(crate) fn is_unresolved(&self, participant: ParticipantId) -> bool {
-        self.guard_of(participant).is_some_and(|guard| matches!(guard.status(), Status::Unresolved(_)))
+        self.guard_of_participant(participant).is_some_and(|guard| matches!(guard.status(), GuardStatus::Unresolved(_)))
     }
 
     /// Checks now that a site has not lost data and belongs to this server.
     pub(crate) async fn verify(&self, site: SiteId) -> Result<()> {
         let Some(guard) = self.guard(site) else { return Ok(()) };
-        guard.verify(&*guard.probe, Purpose::Confirm).await
+        guard.verify(&*guard.probe, CheckPurpose::Confirm).await
     }
 
     /// Waits for a limited time until each site is taken over, rejected or found to be down. Only a server whose
@@ -220,8 +221,8 @@ impl Ownership {
     pub(crate) async fn release(&self) {
         let guards = self.all();
         guards.iter().for_each(|guard| guard.retire());
-        let open = guards.iter().filter(|guard| matches!(guard.status(), Status::Open));
-        let writes = join_all(open.map(|guard| guard.check(&*guard.probe, Purpose::Release)));
+        let open = guards.iter().filter(|guard| matches!(guard.status(), GuardStatus::Usable));
+        let writes = join_all(open.map(|guard| guard.check(&*guard.probe, CheckPurpose::Release)));
         // Without a final marker, the shutdown is treated as a crash.
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, writes).await;
     }
@@ -233,17 +234,18 @@ impl Ownership {
             return;
         }
         let mut used = BTreeSet::new();
-        let mut marked: BTreeSet<SiteId> = catalog.groups().flat_map(|group| catalog.storage_sites(group.id)).collect();
+        let mut needs_marker: BTreeSet<SiteId> =
+            catalog.groups().flat_map(|group| catalog.storage_sites(group.id)).collect();
         for fragment in catalog.tables.values().flat_map(|table| table.fragments.iter().chain(table.target_fragments()))
         {
             used.extend(fragment.all_replicas());
-            marked.extend(fragment.all_replicas().filter(|site| !fragment.adopted.contains_key(site)));
+            needs_marker.extend(fragment.all_replicas().filter(|site| !fragment.adopted.contains_key(site)));
         }
         for guard in guards {
             let id = guard.definition.id;
             guard.has_replicas.store(used.contains(&id), Ordering::Relaxed);
-            if marked.contains(&id) {
-                guard.require_mark();
+            if needs_marker.contains(&id) {
+                guard.require_marker();
             }
         }
     }
@@ -264,39 +266,39 @@ async fn monitor(handler: Weak<dyn DataLossHandler>, guard: Arc<OwnershipGuard>)
 
     let mut has_warned = false;
     while !guard.is_retired() && handler.upgrade().is_some_and(|handler| handler.uses_site(site)) {
-        let pause = match guard.check(&*guard.probe, Purpose::Renew).await {
-            Status::Refused => return,
-            Status::Open => RENEWAL_INTERVAL,
-            status @ (Status::Lost | Status::Newer) => {
+        let delay = match guard.check(&*guard.probe, CheckPurpose::Renew).await {
+            GuardStatus::OwnedByOther => return,
+            GuardStatus::Usable => RENEWAL_INTERVAL,
+            status @ (GuardStatus::DataLost | GuardStatus::Newer) => {
                 let Some(handler) = handler.upgrade() else { return };
-                let recorded = match status {
-                    Status::Lost => record_loss(&*handler, &guard).await,
+                let result = match status {
+                    GuardStatus::DataLost => record_loss(&*handler, &guard).await,
                     _ => take_over(&*handler, &guard).await,
                 };
-                if let Err(error) = recorded
+                if let Err(error) = result
                     && !std::mem::replace(&mut has_warned, true)
                 {
                     tracing::warn!(site = guard.definition.name, %error, "could not mark outdated replicas; retrying");
                 }
                 RETRY_INTERVAL
             }
-            Status::Pending | Status::Failed(_) | Status::Unresolved(_) => RETRY_INTERVAL,
+            GuardStatus::Pending | GuardStatus::Failed(_) | GuardStatus::Unresolved(_) => RETRY_INTERVAL,
         };
-        let _ = tokio::time::timeout(pause, guard.wake.notified()).await;
+        let _ = tokio::time::timeout(delay, guard.wake.notified()).await;
     }
 }
 
 /// Takes a site's replicas out of service, and then reopens the site. After a crash, all steps are repeated.
 async fn record_loss(handler: &dyn DataLossHandler, guard: &OwnershipGuard) -> Result<()> {
-    handler.site_lost_data(guard.definition.id, &*guard.probe).await?;
-    guard.check(&*guard.probe, Purpose::AcceptLoss).await;
+    handler.handle_data_loss(guard.definition.id, &*guard.probe).await?;
+    guard.check(&*guard.probe, CheckPurpose::AcceptLoss).await;
     Ok(())
 }
 
 /// Rebuilds the embedded replicas of fragments that also have a replica on a site that is newer than the restored data
 /// directory. Then makes the site usable.
 async fn take_over(handler: &dyn DataLossHandler, guard: &OwnershipGuard) -> Result<()> {
-    handler.site_is_newer(guard.definition.id).await?;
-    guard.check(&*guard.probe, Purpose::TakeOver).await;
+    handler.handle_newer_site(guard.definition.id).await?;
+    guard.check(&*guard.probe, CheckPurpose::TakeOver).await;
     Ok(())
 }

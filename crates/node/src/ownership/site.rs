@@ -3,7 +3,7 @@
 //! Invariant: rows are read or written only while the guard allows the site to be used. Any operation that can destroy
 //! another server's work (recovery, purging, terminating connections) is preceded by a new check.
 
-use super::guard::{OwnershipGuard, Purpose, Status};
+use super::guard::{CheckPurpose, GuardStatus, OwnershipGuard};
 use atoll_macros::dyn_async;
 use atoll_model::{FragmentId, Result, Row, SiteEngine, SiteId, Value};
 use atoll_ports::query::SiteQuery;
@@ -41,7 +41,11 @@ impl Site for GuardedSite {
     }
 
     fn is_down(&self) -> bool {
-        self.site.is_down() || matches!(self.guard.status(), Status::Unresolved(_) | Status::Lost | Status::Refused)
+        self.site.is_down()
+            || matches!(
+                self.guard.status(),
+                GuardStatus::Unresolved(_) | GuardStatus::DataLost | GuardStatus::OwnedByOther
+            )
     }
 
     fn capacity(&self) -> Option<Capacity> {
@@ -53,9 +57,9 @@ impl Site for GuardedSite {
         self.site.begin(options).await
     }
 
-    async fn read(&self, at: &Replica, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
+    async fn read(&self, replica: &Replica, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
         self.guard.admit(&*self.site).await?;
-        self.site.read(at, key, wanted).await
+        self.site.read(replica, key, columns).await
     }
 
     fn round_trip(&self) -> Option<Duration> {
@@ -67,7 +71,7 @@ impl Site for GuardedSite {
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {
-        self.guard.verify(&*self.site, Purpose::Confirm).await?;
+        self.guard.verify(&*self.site, CheckPurpose::Confirm).await?;
         self.site.purge(fragment).await
     }
 
@@ -94,7 +98,7 @@ impl Site for GuardedSite {
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
         // Check afterwards, because a standby, whose marker is not checked, could be promoted in between.
         let names = self.site.in_doubt().await?;
-        self.guard.verify(&*self.site, Purpose::Verify).await?;
+        self.guard.verify(&*self.site, CheckPurpose::Verify).await?;
         Ok(names)
     }
 
@@ -102,7 +106,7 @@ impl Site for GuardedSite {
         let branches = self.site.prepared().await?;
         match self.guard.admit(&*self.site).await {
             // An administrator needs this list to resolve the transactions.
-            Err(error) if !matches!(self.guard.status(), Status::Unresolved(_)) => Err(error),
+            Err(error) if !matches!(self.guard.status(), GuardStatus::Unresolved(_)) => Err(error),
             _ => Ok(branches),
         }
     }
@@ -121,15 +125,15 @@ impl Site for GuardedSite {
         self.site.statement_limit().await
     }
 
-    async fn check_member_table(&self, at: &Replica) -> Result<()> {
-        self.site.check_member_table(at).await
+    async fn check_member_table(&self, replica: &Replica) -> Result<()> {
+        self.site.check_member_table(replica).await
     }
 
-    async fn fence_incarnations(&self, lost: FenceTarget) -> Result<()> {
+    async fn fence_incarnations(&self, target: FenceTarget) -> Result<()> {
         // Fencing has a short deadline, and must not fail once this server is known to own the site.
-        if matches!(self.guard.status(), Status::Pending | Status::Failed(_) | Status::Refused) {
-            self.guard.verify(&*self.site, Purpose::Inspect).await?;
+        if matches!(self.guard.status(), GuardStatus::Pending | GuardStatus::Failed(_) | GuardStatus::OwnedByOther) {
+            self.guard.verify(&*self.site, CheckPurpose::Inspect).await?;
         }
-        self.site.fence_incarnations(lost).await
+        self.site.fence_incarnations(target).await
     }
 }

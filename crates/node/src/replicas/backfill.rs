@@ -7,7 +7,7 @@ use super::checkpoint::{self, BackfillCheckpoint, BatchSizer, Pass};
 use super::chunk::{self, BackfillTarget, ChunkOutcome};
 use super::{BackfillStatus, ReplicaKey, ReplicaManager, recreate};
 use crate::context::NodeContext;
-use crate::indexed_catalog::Definitions;
+use crate::indexed_catalog::IndexedCatalog;
 use crate::persist;
 use crate::serving::maintenance_options;
 use crate::time::wall_clock;
@@ -31,27 +31,27 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 const LEADERLESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the pending backfills. Co-located fragments are represented by the fragment of their root table.
-pub(super) fn pending_backfills(definitions: &Definitions) -> Vec<(ReplicaKey, PendingReplica)> {
+pub(super) fn pending_backfills(definitions: &IndexedCatalog) -> Vec<(ReplicaKey, PendingReplica)> {
     let roots = definitions.tables.values().filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. }));
-    let copies = roots.flat_map(|t| &t.fragments).flat_map(|f| f.joining.iter().map(|(s, b)| ((f.id, *s), *b)));
-    copies.collect()
+    let backfills = roots.flat_map(|t| &t.fragments).flat_map(|f| f.joining.iter().map(|(s, b)| ((f.id, *s), *b)));
+    backfills.collect()
 }
 
 /// One of the co-located replicas that are backfilled together.
 struct BackfillMember {
     target: BackfillTarget,
-    building: PendingReplica,
+    pending: PendingReplica,
     table: Arc<Table>,
     position: usize,
 }
 
-fn members(definitions: &Definitions, (fragment, site): ReplicaKey) -> Vec<BackfillMember> {
+fn colocated_members(definitions: &IndexedCatalog, (fragment, site): ReplicaKey) -> Vec<BackfillMember> {
     let Some((root, position)) = definitions.fragment_by_id(fragment) else { return vec![] };
     let member = |table: &Arc<Table>| {
         let fragment = table.fragments.get(position)?;
-        let building = *fragment.joining.get(&site)?;
+        let pending = *fragment.joining.get(&site)?;
         let target = BackfillTarget { table: table.id, fragment: fragment.id, site };
-        Some(BackfillMember { target, building, table: table.clone(), position })
+        Some(BackfillMember { target, pending, table: table.clone(), position })
     };
     let group = definitions.co_located(root.id);
     group.iter().filter_map(|id| definitions.tables.get(id)).filter_map(member).collect()
@@ -61,15 +61,15 @@ fn members(definitions: &Definitions, (fragment, site): ReplicaKey) -> Vec<Backf
 pub(super) async fn run(manager: Weak<ReplicaManager>, replica: ReplicaKey) {
     let (mut failures, mut sizer) = (0, BatchSizer::default());
     loop {
-        let (state_changed, pause) = {
+        let (state_changed, delay) = {
             let Some(manager) = manager.upgrade() else { return };
-            let pause = match step(&manager, replica, &mut sizer).await {
-                Ok(Step::Continue) => {
+            let delay = match step(&manager, replica, &mut sizer).await {
+                Ok(StepOutcome::Continue) => {
                     failures = 0;
                     Duration::ZERO
                 }
-                Ok(Step::RetryAfter(pause)) => pause,
-                Ok(Step::End) => return finish_task(&manager, replica),
+                Ok(StepOutcome::RetryAfter(delay)) => delay,
+                Ok(StepOutcome::End) => return finish_task(&manager, replica),
                 Err(error) if is_transient(&error) => {
                     tracing::info!(fragment = %replica.0, site = %replica.1, %error, "replica backfill is delayed");
                     record_error(&manager, replica, error, false);
@@ -87,10 +87,10 @@ pub(super) async fn run(manager: Weak<ReplicaManager>, replica: ReplicaKey) {
                     RETRY_DELAY
                 }
             };
-            (manager.node.serving.step_finished.clone(), pause)
+            (manager.node.serving.step_finished.clone(), delay)
         };
-        if !pause.is_zero() {
-            let _ = tokio::time::timeout(pause, state_changed.notified()).await;
+        if !delay.is_zero() {
+            let _ = tokio::time::timeout(delay, state_changed.notified()).await;
         }
     }
 }
@@ -111,22 +111,22 @@ pub(crate) fn is_transient(error: &Error) -> bool {
     )
 }
 
-enum Step {
+enum StepOutcome {
     Continue,
     RetryAfter(Duration),
     End,
 }
 
-async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: &mut BatchSizer) -> Result<Step> {
-    let members = members(&manager.node.catalog.current.load(), replica);
+async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: &mut BatchSizer) -> Result<StepOutcome> {
+    let members = colocated_members(&manager.node.catalog.current.load(), replica);
     if members.is_empty() {
-        return Ok(Step::End);
+        return Ok(StepOutcome::End);
     }
     if manager
-        .standing(replica)
-        .is_some_and(|s| s.failed && members.iter().any(|m| m.building.since == s.checkpoint.since))
+        .backfill_status(replica)
+        .is_some_and(|s| s.failed && members.iter().any(|m| m.pending.since == s.checkpoint.start_version))
     {
-        return Ok(Step::RetryAfter(RETRY_DELAY));
+        return Ok(StepOutcome::RetryAfter(RETRY_DELAY));
     }
     for pass in [Pass::Copy, Pass::Verify] {
         for member in &members {
@@ -134,11 +134,11 @@ async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: &mut BatchSi
             if checkpoint.pass != pass {
                 continue;
             }
-            let began = Instant::now();
+            let started_at = Instant::now();
             if let Some(replicator) = manager.node.replicator.as_ref().filter(|_| member.table.leaderless().is_some()) {
                 // A leaderless replica copies its data from another replica, and catches up during promotion.
                 if replicator.fetch_progress(replica).await.is_err() {
-                    return Ok(Step::RetryAfter(LEADERLESS_POLL_INTERVAL));
+                    return Ok(StepOutcome::RetryAfter(LEADERLESS_POLL_INTERVAL));
                 }
                 let rows = manager.node.sites.get(replica.1)?.site.statistics(replica.0).rows;
                 save_checkpoint(
@@ -147,7 +147,7 @@ async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: &mut BatchSi
                     BackfillCheckpoint { pass: Pass::Done, rows, written: rows, ..checkpoint },
                 )
                 .await?;
-                return Ok(Step::Continue);
+                return Ok(StepOutcome::Continue);
             }
             let outcome = match chunk::run(&manager.node, member.target, &checkpoint, *sizer).await {
                 Err(error) if recreate::suggests_outdated_table(&error) => {
@@ -157,38 +157,42 @@ async fn step(manager: &ReplicaManager, replica: ReplicaKey, sizer: &mut BatchSi
             };
             return match outcome {
                 ChunkOutcome::Done(progress) => {
-                    sizer.record_duration(began.elapsed());
+                    sizer.record_duration(started_at.elapsed());
                     checkpoint.advance(progress);
                     save_checkpoint(manager, member.target, checkpoint).await?;
-                    Ok(Step::Continue)
+                    Ok(StepOutcome::Continue)
                 }
                 ChunkOutcome::Locked => {
                     sizer.shrink_to_one();
-                    Ok(Step::Continue)
+                    Ok(StepOutcome::Continue)
                 }
-                ChunkOutcome::Cancelled => Ok(Step::Continue),
-                ChunkOutcome::Differs(error) if member.building.stale => {
+                ChunkOutcome::Cancelled => Ok(StepOutcome::Continue),
+                ChunkOutcome::Differs(error) if member.pending.stale => {
                     tracing::error!(%error, "replica still differs after catch-up; repeating the catch-up");
                     save_checkpoint(
                         manager,
                         member.target,
-                        BackfillCheckpoint { began: checkpoint.began, ..initial_checkpoint(member) },
+                        BackfillCheckpoint { started_at: checkpoint.started_at, ..initial_checkpoint(member) },
                     )
                     .await?;
                     record_error(manager, replica, error, false);
-                    Ok(Step::RetryAfter(RETRY_DELAY))
+                    Ok(StepOutcome::RetryAfter(RETRY_DELAY))
                 }
                 ChunkOutcome::Differs(error) => Err(error),
             };
         }
     }
     promote(&manager.node, &members).await?;
-    Ok(Step::Continue)
+    Ok(StepOutcome::Continue)
 }
 
 /// Replaces a replica's missing or outdated table and restarts its catch-up. Returns `error` if the table is not the
 /// cause.
-async fn restart_with_new_table(manager: &ReplicaManager, member: &BackfillMember, error: Error) -> Result<Step> {
+async fn restart_with_new_table(
+    manager: &ReplicaManager,
+    member: &BackfillMember,
+    error: Error,
+) -> Result<StepOutcome> {
     let BackfillTarget { fragment, site, .. } = member.target;
     if !recreate::needs_new_table(&manager.node, member.target).await? {
         return Err(error);
@@ -198,9 +202,9 @@ async fn restart_with_new_table(manager: &ReplicaManager, member: &BackfillMembe
     persist::remove(&*branch, &persist::checkpoint_key(site, fragment))?;
     persist::require_durable(&*branch)?;
     branch.commit().await?;
-    manager.standing.lock().remove(&(fragment, site));
+    manager.backfill_status.lock().remove(&(fragment, site));
     recreate::replace_table(&manager.node, member.target).await?;
-    Ok(Step::Continue)
+    Ok(StepOutcome::Continue)
 }
 
 /// Promotes the backfilled replicas, so that they serve.
@@ -213,7 +217,7 @@ async fn promote(node: &Arc<NodeContext>, members: &[BackfillMember]) -> Result<
     if !is_same_attempt(&catalog, members) {
         return Ok(());
     }
-    txn.apply(CatalogCommand::PromoteCopy {
+    txn.apply(CatalogCommand::PromoteReplica {
         table: table.name.clone(),
         fragment: fragment.clone(),
         site: site.clone(),
@@ -227,8 +231,8 @@ async fn promote(node: &Arc<NodeContext>, members: &[BackfillMember]) -> Result<
         let _serving = node.serving.lock_serving_exclusive().await?;
         txn.commit().await?;
     }
-    let moved = members.iter().any(|m| m.building.replaces.is_some());
-    tracing::info!(fragment, site, moved, "new replica is now serving");
+    let is_move = members.iter().any(|m| m.pending.replaces.is_some());
+    tracing::info!(fragment, site, moved = is_move, "new replica is now serving");
     Ok(())
 }
 
@@ -237,7 +241,7 @@ fn is_same_attempt(catalog: &Catalog, members: &[BackfillMember]) -> bool {
     members.iter().all(|m| {
         let table = catalog.tables.get(&m.target.table);
         let fragment = table.and_then(|t| t.fragments.get(t.fragment_position(m.target.fragment)?));
-        fragment.and_then(|f| f.joining.get(&m.target.site)).is_some_and(|b| b.since == m.building.since)
+        fragment.and_then(|f| f.joining.get(&m.target.site)).is_some_and(|b| b.since == m.pending.since)
     })
 }
 
@@ -252,28 +256,28 @@ fn finish_task(manager: &ReplicaManager, replica: ReplicaKey) {
             group.iter().filter_map(|id| Some((definitions.tables.get(id)?.fragments.get(position)?.id, replica.1))),
         );
     }
-    let paused = fragment.is_some_and(|(t, position)| t.fragments[position].behind.contains_key(&replica.1));
-    let serves = fragment.is_some_and(|(t, position)| t.fragments[position].replicas.contains(&replica.1));
-    let status = manager.standing(replica);
-    if let (Some((table, position)), Some(status), false) = (fragment, status, paused) {
-        let mut ended = manager.ended.lock();
-        ended.push_back(MoveInfo {
+    let is_stale = fragment.is_some_and(|(t, position)| t.fragments[position].stale_replicas.contains_key(&replica.1));
+    let is_serving = fragment.is_some_and(|(t, position)| t.fragments[position].replicas.contains(&replica.1));
+    let status = manager.backfill_status(replica);
+    if let (Some((table, position)), Some(status), false) = (fragment, status, is_stale) {
+        let mut finished_moves = manager.finished_moves.lock();
+        finished_moves.push_back(MoveInfo {
             table: table.name.clone(),
             fragment: table.fragments[position].name.clone(),
             source: None,
             target: definitions.site_name(replica.1),
-            state: if serves { "done" } else { "cancelled" }.into(),
+            state: if is_serving { "done" } else { "cancelled" }.into(),
             rows: status.checkpoint.rows,
             rows_estimated: status.checkpoint.rows,
             rows_written: status.checkpoint.written,
-            began: Some(status.checkpoint.began),
+            started_at: Some(status.checkpoint.started_at),
             last_error: status.error.map(|e| e.message().to_owned()),
         });
-        while ended.len() > super::MAX_FINISHED_MOVES {
-            ended.pop_front();
+        while finished_moves.len() > super::MAX_FINISHED_MOVES {
+            finished_moves.pop_front();
         }
     }
-    manager.standing.lock().retain(|key, _| !finished.contains(key));
+    manager.backfill_status.lock().retain(|key, _| !finished.contains(key));
     manager.tasks.lock().remove(&replica);
     manager.node.serving.step_finished.notify_waiters();
     let node = manager.node.clone();
@@ -296,40 +300,40 @@ fn finish_task(manager: &ReplicaManager, replica: ReplicaKey) {
 pub(super) async fn remove_obsolete_checkpoints(node: &Arc<NodeContext>) -> Result<()> {
     let definitions = node.catalog.current.load_full();
     let fragments = definitions.tables.values().flat_map(|t| &t.fragments);
-    let wanted: BTreeSet<Vec<u8>> =
+    let active_keys: BTreeSet<Vec<u8>> =
         fragments.flat_map(|f| f.joining.keys().map(|site| persist::checkpoint_key(*site, f.id))).collect();
     let branch = node.home.branch().await?;
-    let ended: Vec<Vec<u8>> =
-        persist::keys(&*branch, persist::CHECKPOINTS)?.into_iter().filter(|key| !wanted.contains(key)).collect();
-    if ended.is_empty() {
+    let obsolete_keys: Vec<Vec<u8>> =
+        persist::keys(&*branch, persist::CHECKPOINTS)?.into_iter().filter(|key| !active_keys.contains(key)).collect();
+    if obsolete_keys.is_empty() {
         branch.rollback();
         return Ok(());
     }
-    for key in ended {
+    for key in obsolete_keys {
         persist::remove(&*branch, &key)?;
     }
     branch.commit().await.map(|_| ())
 }
 
 fn initial_checkpoint(member: &BackfillMember) -> BackfillCheckpoint {
-    BackfillCheckpoint::new(member.building.since, wall_clock())
+    BackfillCheckpoint::new(member.pending.since, wall_clock())
 }
 
 /// Returns a replica's checkpoint from memory or from the store, or a new one.
 async fn load_checkpoint(manager: &ReplicaManager, member: &BackfillMember) -> Result<BackfillCheckpoint> {
     let replica = (member.target.fragment, member.target.site);
-    let current = |checkpoint: &BackfillCheckpoint| checkpoint.since == member.building.since;
-    if let Some(status) = manager.standing(replica).filter(|s| current(&s.checkpoint)) {
+    let is_current = |checkpoint: &BackfillCheckpoint| checkpoint.start_version == member.pending.since;
+    if let Some(status) = manager.backfill_status(replica).filter(|s| is_current(&s.checkpoint)) {
         return Ok(status.checkpoint);
     }
     let branch = manager.node.home.branch().await?;
     let key = persist::checkpoint_key(replica.1, replica.0);
-    let stored =
-        persist::read::<BackfillCheckpoint>(&*branch, "backfill checkpoint", &key, checkpoint::FORMAT)?.filter(current);
+    let stored = persist::read::<BackfillCheckpoint>(&*branch, "backfill checkpoint", &key, checkpoint::FORMAT)?
+        .filter(is_current);
     branch.rollback();
     let checkpoint = stored.unwrap_or_else(|| initial_checkpoint(member));
     let status = BackfillStatus { checkpoint: checkpoint.clone(), error: None, failed: false };
-    manager.standing.lock().insert(replica, status);
+    manager.backfill_status.lock().insert(replica, status);
     Ok(checkpoint)
 }
 
@@ -345,7 +349,7 @@ async fn save_checkpoint(
         manager.node.home.site.begin(BranchOptions { synchronous_commit: false, ..BranchOptions::default() }).await?;
     persist::write(&*branch, &persist::checkpoint_key(replica.1, replica.0), checkpoint::FORMAT, &checkpoint)?;
     branch.commit().await?;
-    if let Some(status) = manager.standing.lock().get_mut(&replica) {
+    if let Some(status) = manager.backfill_status.lock().get_mut(&replica) {
         status.checkpoint = checkpoint;
         status.failed = false;
     }
@@ -353,7 +357,7 @@ async fn save_checkpoint(
 }
 
 fn record_error(manager: &ReplicaManager, replica: ReplicaKey, error: Error, failed: bool) {
-    if let Some(status) = manager.standing.lock().get_mut(&replica) {
+    if let Some(status) = manager.backfill_status.lock().get_mut(&replica) {
         status.error = Some(error);
         status.failed = failed;
     }

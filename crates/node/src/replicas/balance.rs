@@ -43,7 +43,7 @@ struct MoveUnit {
 
 /// A single move.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Step {
+struct MoveStep {
     unit: usize,
     from: NodeId,
     to: NodeId,
@@ -52,8 +52,8 @@ struct Step {
 /// Runs a rebalance, or forwards it to the coordinator.
 pub(crate) async fn rebalance(manager: &Arc<ReplicaManager>, order: RebalanceRequest) -> Result<()> {
     if let Some(term) = manager.node.role.follower_term() {
-        let RebalanceRequest { leaving, remove, wait } = order;
-        let request = NodeRequest::Rebalance { leaving, remove, wait };
+        let RebalanceRequest { drained_node, remove, wait } = order;
+        let request = NodeRequest::Rebalance { leaving: drained_node, remove, wait };
         return term.call_with_timeout(term.links().coordinator_node(), &request, REBALANCE_TIMEOUT).await;
     }
     let nodes = manager.node.sites.nodes();
@@ -62,12 +62,12 @@ pub(crate) async fn rebalance(manager: &Arc<ReplicaManager>, order: RebalanceReq
     }
     let manager = manager.clone();
     let mut lost = None;
-    if let Some(leaving) = order.leaving {
-        let is_gone = is_lost(&nodes, leaving, order.remove)?;
-        evacuate::check_spare_nodes(&manager.node, leaving)?;
-        if is_gone {
-            mark_node_lost(&manager.node, leaving).await?;
-            lost = Some(leaving);
+    if let Some(drained_node) = order.drained_node {
+        let is_node_lost = is_lost(&nodes, drained_node, order.remove)?;
+        evacuate::check_spare_nodes(&manager.node, drained_node)?;
+        if is_node_lost {
+            mark_node_lost(&manager.node, drained_node).await?;
+            lost = Some(drained_node);
         }
     }
     if order.wait {
@@ -112,10 +112,12 @@ fn is_lost(nodes: &[NodeInfo], leaving: NodeId, remove: bool) -> Result<bool> {
 /// `NotInPrerequisiteState` if the node has the only replica of a fragment.
 async fn mark_node_lost(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
     let catalog = node.catalog.latest();
-    let lost: Vec<&Arc<Site>> = sites_at(&catalog, leaving).collect();
-    let is_gone = |fragment: &Fragment| fragment.replicas.iter().all(|site| lost.iter().any(|lost| lost.id == *site));
-    let gone = |table: &&Arc<Table>| table.fragments.iter().any(is_gone);
-    let tables: Vec<&str> = catalog.tables.values().filter(gone).map(|table| table.name.as_str()).collect();
+    let lost: Vec<&Arc<Site>> = embedded_sites_of(&catalog, leaving).collect();
+    let has_only_lost_replicas =
+        |fragment: &Fragment| fragment.replicas.iter().all(|site| lost.iter().any(|lost| lost.id == *site));
+    let has_lost_fragment = |table: &&Arc<Table>| table.fragments.iter().any(has_only_lost_replicas);
+    let tables: Vec<&str> =
+        catalog.tables.values().filter(has_lost_fragment).map(|table| table.name.as_str()).collect();
     if !tables.is_empty() {
         return Err(Error::new(
             ErrorKind::NotInPrerequisiteState,
@@ -124,13 +126,14 @@ async fn mark_node_lost(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> 
         .hint("Start the node again. If its disk is lost, start it with an empty data directory and run ACCEPT DATA LOSS, or drop the tables."));
     }
     for site in lost.into_iter().filter(|site| catalog.can_mark_site_stale(site.id, true)) {
-        stale::apply_replica_change(node, CatalogCommand::SetBehind { site: site.name.clone(), lost: true }).await?;
+        stale::apply_replica_change(node, CatalogCommand::MarkSiteStale { site: site.name.clone(), lost: true })
+            .await?;
     }
     Ok(())
 }
 
 /// Moves fragments one at a time. `lost` is the drained node if it is down and its replicas are marked stale.
-async fn run(manager: &ReplicaManager, order: RebalanceRequest, lost: Option<NodeId>) -> Result<()> {
+async fn run(manager: &ReplicaManager, request: RebalanceRequest, lost: Option<NodeId>) -> Result<()> {
     loop {
         let nodes: BTreeSet<NodeId> = manager
             .node
@@ -142,18 +145,18 @@ async fn run(manager: &ReplicaManager, order: RebalanceRequest, lost: Option<Nod
             .collect();
         let catalog = manager.node.catalog.latest();
         let units = movable_units(&manager.node, &catalog, lost);
-        let step = match order.leaving {
+        let step = match request.drained_node {
             None => next_balance_step(&units, &nodes),
             Some(leaving) => next_drain_step(&units, &nodes, leaving)?,
         };
-        let Some(Step { unit, from, to }) = step else { break };
+        let Some(MoveStep { unit, from, to }) = step else { break };
         let unit = &units[unit];
-        let target = sites_at(&catalog, to).next().ok_or_else(|| no_site_error(to))?;
+        let target = embedded_sites_of(&catalog, to).next().ok_or_else(|| no_site_error(to))?;
         tracing::info!(fragment = unit.fragment, %from, %to, "moving a fragment to another node");
         // Only the move of a leaderless table needs the replica that it replaces to be available.
         let is_leaderless = catalog.fragment_named(Some(&unit.table), &unit.fragment)?.0.leaderless().is_some();
-        let needs_source = is_leaderless && order.leaving.is_some() && lost.is_none();
-        let order = MoveRequest {
+        let needs_source = is_leaderless && request.drained_node.is_some() && lost.is_none();
+        let request = MoveRequest {
             table: unit.table.clone(),
             fragment: unit.fragment.clone(),
             from: unit.replicas.get(&from).map(|site| catalog.site_name(*site)),
@@ -162,7 +165,7 @@ async fn run(manager: &ReplicaManager, order: RebalanceRequest, lost: Option<Nod
         };
         tokio::select! {
             biased;
-            moved = move_fragment(manager, order) => moved?,
+            result = move_fragment(manager, request) => result?,
             // The node may hold writes that no other node has, so the operator must run another statement to remove it
             // anyway.
             down = wait_until_down(&manager.node, from), if needs_source => {
@@ -173,11 +176,11 @@ async fn run(manager: &ReplicaManager, order: RebalanceRequest, lost: Option<Nod
             }
         }
     }
-    if let Some(leaving) = order.leaving {
+    if let Some(leaving) = request.drained_node {
         evacuate::replace_members(&manager.node, leaving).await?;
     }
-    match order.leaving.filter(|_| order.remove) {
-        Some(leaving) => remove(manager, leaving).await,
+    match request.drained_node.filter(|_| request.remove) {
+        Some(leaving) => remove_node(manager, leaving).await,
         None => Ok(()),
     }
 }
@@ -194,16 +197,16 @@ async fn wait_until_down(node: &Arc<NodeContext>, leaving: NodeId) -> Error {
 }
 
 /// Drops the sites of a drained node and removes it from the cluster.
-async fn remove(manager: &ReplicaManager, leaving: NodeId) -> Result<()> {
+async fn remove_node(manager: &ReplicaManager, leaving: NodeId) -> Result<()> {
     let catalog = manager.node.catalog.latest();
     let txn = Txn::begin(&manager.node, maintenance_options());
-    for site in sites_at(&catalog, leaving) {
+    for site in embedded_sites_of(&catalog, leaving) {
         txn.apply(CatalogCommand::DropSite { name: site.name.clone() }).await?;
     }
     txn.commit().await?;
-    if let (Some(term), Some(lead)) = (&manager.node.role.term, &manager.lead) {
-        term.links().remove(leaving).await?;
-        lead.dismiss(leaving);
+    if let (Some(term), Some(lead)) = (&manager.node.role.term, &manager.cluster_coordinator) {
+        term.links().remove_node(leaving).await?;
+        lead.remove_member(leaving);
     }
     Ok(())
 }
@@ -214,7 +217,7 @@ fn no_site_error(node: NodeId) -> Error {
 }
 
 /// Returns a node's embedded sites, oldest first.
-fn sites_at(catalog: &Catalog, node: NodeId) -> impl Iterator<Item = &Arc<Site>> {
+fn embedded_sites_of(catalog: &Catalog, node: NodeId) -> impl Iterator<Item = &Arc<Site>> {
     catalog.sites.values().filter(move |site| site.engine == SiteEngine::Embedded && site.node() == Some(node))
 }
 
@@ -227,21 +230,21 @@ fn movable_units(node: &Arc<NodeContext>, catalog: &Catalog, lost: Option<NodeId
     for table in catalog.tables.values().filter(is_root) {
         let group: Vec<&Arc<Table>> =
             catalog.co_located(table.id).iter().filter_map(|id| catalog.tables.get(id)).collect();
-        for (at, fragment) in table.fragments.iter().enumerate() {
+        for (fragment_index, fragment) in table.fragments.iter().enumerate() {
             // Skip fragments that are already being moved or have other stale replicas.
-            if !fragment.joining.is_empty() || !fragment.behind.keys().all(is_lost) {
+            if !fragment.joining.is_empty() || !fragment.stale_replicas.keys().all(is_lost) {
                 continue;
             }
             let bytes = |table: &&Arc<Table>| {
                 table
                     .fragments
-                    .get(at)
+                    .get(fragment_index)
                     .map_or(0, |fragment| node.sites.statistics(table, fragment.id).bytes + FRAGMENT_OVERHEAD_BYTES)
             };
             units.push(MoveUnit {
                 table: table.name.clone(),
                 fragment: fragment.name.clone(),
-                replicas: fragment.replicas.iter().chain(fragment.behind.keys()).filter_map(node_of).collect(),
+                replicas: fragment.replicas.iter().chain(fragment.stale_replicas.keys()).filter_map(node_of).collect(),
                 is_movable: matches!(table.fragmentation, Fragmentation::Hash { .. }),
                 bytes: group.iter().map(bytes).sum(),
             });
@@ -263,33 +266,33 @@ fn bytes_per_node(units: &[MoveUnit], nodes: &BTreeSet<NodeId>) -> BTreeMap<Node
 
 /// Returns the number of fragments of each table on each node.
 fn fragments_per_node(units: &[MoveUnit]) -> BTreeMap<(&str, NodeId), u64> {
-    let mut shares = BTreeMap::new();
+    let mut fragment_counts = BTreeMap::new();
     for unit in units {
         for node in unit.replicas.keys() {
-            *shares.entry((unit.table.as_str(), *node)).or_default() += 1;
+            *fragment_counts.entry((unit.table.as_str(), *node)).or_default() += 1;
         }
     }
-    shares
+    fragment_counts
 }
 
 /// Returns the move that most improves the spread of a table or, failing that, the balance of total bytes.
-fn next_balance_step(units: &[MoveUnit], nodes: &BTreeSet<NodeId>) -> Option<Step> {
-    let (loads, shares) = (bytes_per_node(units, nodes), fragments_per_node(units));
+fn next_balance_step(units: &[MoveUnit], nodes: &BTreeSet<NodeId>) -> Option<MoveStep> {
+    let (loads, fragment_counts) = (bytes_per_node(units, nodes), fragments_per_node(units));
     let mean = nodes.iter().map(|node| loads[node]).sum::<u64>() / nodes.len().max(1) as u64;
     // The improvement in table spread and then in byte balance, or `None` if the move is not worthwhile.
     let gain = |unit: &MoveUnit, from: NodeId, to: NodeId| {
-        let share = |node| shares.get(&(unit.table.as_str(), node)).copied().unwrap_or(0);
-        let spread_gain = share(from).checked_sub(share(to) + 1)?;
+        let fragment_count = |node| fragment_counts.get(&(unit.table.as_str(), node)).copied().unwrap_or(0);
+        let spread_gain = fragment_count(from).checked_sub(fragment_count(to) + 1)?;
         let gap = loads[&from].saturating_sub(loads[&to]).saturating_sub(unit.bytes);
         (spread_gain > 0 || gap > mean / IMBALANCE_DIVISOR).then_some((spread_gain, gap.min(unit.bytes)))
     };
     let mut best = None;
-    for (at, unit) in units.iter().enumerate().filter(|(_, unit)| unit.is_movable) {
+    for (unit_index, unit) in units.iter().enumerate().filter(|(_, unit)| unit.is_movable) {
         for from in unit.replicas.keys().copied().filter(|from| nodes.contains(from)) {
             for to in nodes.iter().copied().filter(|to| !unit.replicas.contains_key(to)) {
                 let gain = gain(unit, from, to);
                 if gain > best.as_ref().and_then(|(best, _)| *best) {
-                    best = Some((gain, Step { unit: at, from, to }));
+                    best = Some((gain, MoveStep { unit: unit_index, from, to }));
                 }
             }
         }
@@ -302,14 +305,15 @@ fn next_balance_step(units: &[MoveUnit], nodes: &BTreeSet<NodeId>) -> Option<Ste
 ///
 /// # Errors
 /// `NotInPrerequisiteState` if there is no such node.
-fn next_drain_step(units: &[MoveUnit], nodes: &BTreeSet<NodeId>, leaving: NodeId) -> Result<Option<Step>> {
-    let Some((at, unit)) = units.iter().enumerate().find(|(_, unit)| unit.replicas.contains_key(&leaving)) else {
+fn next_drain_step(units: &[MoveUnit], nodes: &BTreeSet<NodeId>, leaving: NodeId) -> Result<Option<MoveStep>> {
+    let Some((unit_index, unit)) = units.iter().enumerate().find(|(_, unit)| unit.replicas.contains_key(&leaving))
+    else {
         return Ok(None);
     };
     let loads = bytes_per_node(units, nodes);
     let others = nodes.iter().copied().filter(|node| *node != leaving && !unit.replicas.contains_key(node));
     match others.min_by_key(|node| (loads.get(node).copied().unwrap_or(0), *node)) {
-        Some(to) => Ok(Some(Step { unit: at, from: leaving, to })),
+        Some(to) => Ok(Some(MoveStep { unit: unit_index, from: leaving, to })),
         None => Err(Error::new(
             ErrorKind::NotInPrerequisiteState,
             format!("no other node can take the replica of fragment \"{}\" from node {leaving}", unit.fragment),
@@ -332,9 +336,9 @@ mod tests {
     }
 
     /// Applies steps until there are none left, and returns their number.
-    fn run_to_completion(units: &mut [MoveUnit], next: impl Fn(&[MoveUnit]) -> Option<Step>) -> usize {
+    fn run_to_completion(units: &mut [MoveUnit], next: impl Fn(&[MoveUnit]) -> Option<MoveStep>) -> usize {
         for steps in 0..1000 {
-            let Some(Step { unit, from, to }) = next(units) else { return steps };
+            let Some(MoveStep { unit, from, to }) = next(units) else { return steps };
             assert!(units[unit].replicas.remove(&from).is_some(), "the source node has a replica");
             assert!(units[unit].replicas.insert(to, SiteId(u32::from(to.0))).is_none(), "two replicas on one node");
         }
@@ -351,20 +355,20 @@ mod tests {
 
     #[test]
     fn spreads_each_table_before_balancing_bytes() {
-        let of = |table: &str, bytes, at| MoveUnit { table: table.into(), ..unit(bytes, &[at]) };
+        let table_unit = |table: &str, bytes, node| MoveUnit { table: table.into(), ..unit(bytes, &[node]) };
         let all = nodes(&[1, 2, 3, 4]);
         // With fewer fragments than nodes, one node always has no large fragment.
-        let mut units: Vec<MoveUnit> = (1..=3).map(|n| of("large", 1_000_000, n)).collect();
+        let mut units: Vec<MoveUnit> = (1..=3).map(|n| table_unit("large", 1_000_000, n)).collect();
         assert_eq!(next_balance_step(&units, &all), None);
         // Small fragments do not all move to that node, although that would balance the bytes.
-        units.extend((0..8).map(|n| of("small", 10, 1 + n % 4)));
+        units.extend((0..8).map(|n| table_unit("small", 10, 1 + n % 4)));
         assert_eq!(next_balance_step(&units, &all), None);
-        units.extend((0..4).map(|n| of("other", 10, 1 + n % 2)));
+        units.extend((0..4).map(|n| table_unit("other", 10, 1 + n % 2)));
         assert_eq!(run_to_completion(&mut units, |units| next_balance_step(units, &all)), 2);
-        let shares = fragments_per_node(&units);
-        assert!(all.iter().all(|node| shares[&("other", *node)] == 1), "{shares:?}");
+        let fragment_counts = fragments_per_node(&units);
+        assert!(all.iter().all(|node| fragment_counts[&("other", *node)] == 1), "{fragment_counts:?}");
         // When every table is spread as evenly as possible, total bytes decide the placement.
-        let mut units: Vec<MoveUnit> = (0..60).map(|n| of(&format!("t{}", n / 3), 1000, 1 + n % 3)).collect();
+        let mut units: Vec<MoveUnit> = (0..60).map(|n| table_unit(&format!("t{}", n / 3), 1000, 1 + n % 3)).collect();
         run_to_completion(&mut units, |units| next_balance_step(units, &all));
         let loads = bytes_per_node(&units, &all);
         assert!(loads.values().all(|load| (13_000..=17_000).contains(load)), "{loads:?}");
@@ -376,8 +380,8 @@ mod tests {
         let all = nodes(&[1, 2, 3]);
         run_to_completion(&mut units, |units| next_balance_step(units, &all));
         let loads = bytes_per_node(&units, &all);
-        let (least, most) = (loads.values().min(), loads.values().max());
-        assert!(most.zip(least).is_some_and(|(most, least)| most - least < 1100), "{loads:?}");
+        let (min_load, max_load) = (loads.values().min(), loads.values().max());
+        assert!(max_load.zip(min_load).is_some_and(|(max_load, min_load)| max_load - min_load < 1100), "{loads:?}");
     }
 
     #[test]

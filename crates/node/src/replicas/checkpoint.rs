@@ -44,16 +44,19 @@ pub(crate) enum Pass {
 /// The persistent progress of a backfill.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct BackfillCheckpoint {
-    pub(crate) since: CatalogVersion,
+    #[serde(rename = "since")]
+    pub(crate) start_version: CatalogVersion,
     pub(crate) pass: Pass,
     /// The last key processed.
-    pub(crate) after: Option<Key>,
+    #[serde(rename = "after")]
+    pub(crate) last_key: Option<Key>,
     /// Number of rows compared in this pass.
     pub(crate) rows: u64,
     /// Total number of rows written.
     pub(crate) written: u64,
     /// Start time, in microseconds since the Unix epoch.
-    pub(crate) began: i64,
+    #[serde(rename = "began")]
+    pub(crate) started_at: i64,
 }
 
 /// The progress made by one chunk.
@@ -67,16 +70,16 @@ pub(crate) struct ChunkProgress {
 
 impl BackfillCheckpoint {
     /// Creates the checkpoint for a new backfill.
-    pub(crate) fn new(since: CatalogVersion, now: i64) -> Self {
-        BackfillCheckpoint { since, pass: Pass::Copy, after: None, rows: 0, written: 0, began: now }
+    pub(crate) fn new(start_version: CatalogVersion, now: i64) -> Self {
+        BackfillCheckpoint { start_version, pass: Pass::Copy, last_key: None, rows: 0, written: 0, started_at: now }
     }
 
     /// Records a committed chunk.
     pub(crate) fn advance(&mut self, progress: ChunkProgress) {
         self.rows += progress.rows;
         self.written += progress.written;
-        self.after = progress.end;
-        if self.after.is_none() {
+        self.last_key = progress.end;
+        if self.last_key.is_none() {
             self.pass = match self.pass {
                 Pass::Copy => Pass::Verify,
                 Pass::Verify | Pass::Done => Pass::Done,
@@ -114,15 +117,15 @@ impl BatchSizer {
     }
 
     /// Adjusts the size after a chunk that completed in `elapsed`.
-    pub(crate) fn record_duration(&mut self, took: Duration) {
+    pub(crate) fn record_duration(&mut self, elapsed: Duration) {
         if self.rows == 1 {
-            self.overhead = took.min(MAX_OVERHEAD);
+            self.overhead = elapsed.min(MAX_OVERHEAD);
         }
         // Allow for the fixed overhead. Otherwise the size would never grow on a slow link or disk.
         let target = TARGET_CHUNK_DURATION.max(self.overhead * 2);
-        if took < target {
+        if elapsed < target {
             self.rows = (self.rows * 2).min(MAX_CHUNK_ROWS);
-        } else if took > target * 4 {
+        } else if elapsed > target * 4 {
             self.rows = (self.rows / 2).max(1);
         }
     }

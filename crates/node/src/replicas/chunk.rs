@@ -67,45 +67,46 @@ async fn process_chunk(
 ) -> Result<ChunkOutcome> {
     let Some(table) = txn.catalog().tables.get(&target.table).cloned() else { return Ok(ChunkOutcome::Cancelled) };
     txn.lock_table(&table, TableLock::Write).await?;
-    let Some(at) = table.fragment_position(target.fragment) else { return Ok(ChunkOutcome::Cancelled) };
-    let Some(building) = table.fragments[at].joining.get(&target.site).copied() else {
+    let Some(fragment_index) = table.fragment_position(target.fragment) else { return Ok(ChunkOutcome::Cancelled) };
+    let Some(pending) = table.fragments[fragment_index].joining.get(&target.site).copied() else {
         return Ok(ChunkOutcome::Cancelled);
     };
-    if building.since != checkpoint.since {
+    if pending.since != checkpoint.start_version {
         return Ok(ChunkOutcome::Cancelled);
     }
-    let (source, target_replica) = (route::first_replica(&table, at)?, route::replica(&table, at, target.site)?);
+    let (source, target_replica) =
+        (route::first_replica(&table, fragment_index)?, route::replica(&table, fragment_index, target.site)?);
     let (source_branch, target_branch) =
         (txn.branches().branch_at(source.site).await?, txn.branches().branch_at(target.site).await?);
-    let from = checkpoint.after.clone();
-    let serving = read_run(&*source_branch, &source, from.clone(), sizer.rows()).await?;
+    let from = checkpoint.last_key.clone();
+    let source_run = read_run(&*source_branch, &source, from.clone(), sizer.rows()).await?;
     let target_run = read_run(&*target_branch, &target_replica, from, sizer.rows()).await?;
-    let mut chunk = compare(&table, &serving, &target_run)?;
+    let mut chunk = compare(&table, &source_run, &target_run)?;
     if chunk.differing.is_empty() {
         return Ok(ChunkOutcome::Done(ChunkProgress { end: chunk.end, rows: chunk.rows, written: 0 }));
     }
     // The two reads may differ only because a commit is partially applied.
     txn.backfill().wait_for_partial_commits(&target_replica).await?;
-    let wanted = lock_serving(&*source_branch, &source, &mut chunk, sizer).await?;
-    if wanted.is_empty() {
+    let source_rows = lock_source_rows(&*source_branch, &source, &mut chunk, sizer).await?;
+    if source_rows.is_empty() {
         return Ok(ChunkOutcome::Locked);
     }
-    let found = txn.backfill().lock_backfill_rows(&target_replica, &*target_branch, &chunk.differing).await?;
-    let keyed = chunk.differing.iter().zip(found.into_iter().zip(wanted));
+    let target_rows = txn.backfill().lock_backfill_rows(&target_replica, &*target_branch, &chunk.differing).await?;
+    let keyed = chunk.differing.iter().zip(target_rows.into_iter().zip(source_rows));
     let changes: Vec<(&Key, RowChange)> =
         keyed.filter_map(|(key, (current, desired))| Some((key, row_change(current, desired)?))).collect();
     check_still_absent(txn, &*source_branch, (&source, &target_replica), &changes).await?;
     if checkpoint.pass != Pass::Copy
         && let Some((key, change)) = changes.first()
     {
-        return Ok(ChunkOutcome::Differs(mismatch_error(&table, at, key, change)));
+        return Ok(ChunkOutcome::Differs(mismatch_error(&table, fragment_index, key, change)));
     }
     // Check that the source was not restored from a backup since its last ownership check, because its rows must not
     // overwrite newer ones.
     node.sites.ownership.verify(source.site).await?;
     let written = changes.len() as u64;
     let changes = changes.into_iter().map(|(_, change)| change).collect();
-    txn.backfill().apply_image(&target_replica, &*target_branch, building.stale, changes).await?;
+    txn.backfill().apply_image(&target_replica, &*target_branch, pending.stale, changes).await?;
     Ok(ChunkOutcome::Done(ChunkProgress { end: chunk.end, rows: chunk.rows, written }))
 }
 
@@ -113,7 +114,7 @@ async fn process_chunk(
 ///
 /// Truncates the chunk before the first row that another transaction has locked. The result is empty if that is the
 /// first row.
-async fn lock_serving(
+async fn lock_source_rows(
     branch: &dyn Branch,
     source: &Replica,
     chunk: &mut ChunkDiff,
@@ -121,11 +122,11 @@ async fn lock_serving(
 ) -> Result<Vec<Option<Row>>> {
     let wait = if sizer.may_wait_for_lock() { LockWait::Wait } else { LockWait::SkipLocked };
     let locked = branch.lock(source, &chunk.differing, LockMode::Exclusive, wait).await?;
-    if let Some(held) = locked.iter().position(|row| !row.locked) {
-        chunk.differing.truncate(held);
+    if let Some(first_locked) = locked.iter().position(|row| !row.locked) {
+        chunk.differing.truncate(first_locked);
         chunk.end = chunk.differing.last().cloned();
         // Later rows are counted with their own chunk.
-        chunk.rows = chunk.rows.min(held as u64);
+        chunk.rows = chunk.rows.min(first_locked as u64);
     }
     let mut rows = Vec::with_capacity(chunk.differing.len());
     for (locked, key) in locked.into_iter().zip(&chunk.differing) {
@@ -154,8 +155,8 @@ async fn check_still_absent(
         return Ok(());
     }
     txn.backfill().wait_for_partial_commits(target_replica).await?;
-    let found = branch.lock(source, &keys, LockMode::Exclusive, LockWait::Wait).await?;
-    if found.iter().all(|locked| locked.row.is_none()) {
+    let locked_rows = branch.lock(source, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+    if locked_rows.iter().all(|locked| locked.row.is_none()) {
         return Ok(());
     }
     Err(Error::new(
@@ -164,14 +165,17 @@ async fn check_still_absent(
     ))
 }
 
-fn mismatch_error(table: &Table, at: usize, key: &[Value], change: &RowChange) -> Error {
-    let what = match change {
+fn mismatch_error(table: &Table, fragment_index: usize, key: &[Value], change: &RowChange) -> Error {
+    let difference = match change {
         RowChange::Insert(_) => "is missing from the new replica",
         RowChange::Delete(_) => "exists only in the new replica",
         RowChange::Update { .. } => "is different in the new replica",
     };
-    Error::new(ErrorKind::DataCorrupted, format!("the replicas of fragment \"{}\" differ", table.fragments[at].name))
-        .detail(format!("The row with key {} {what}.", table.describe(&table.key, key)))
-        .hint("The new replica was modified outside Atoll. Use CANCEL MOVE to drop it.")
-        .table(&table.name)
+    Error::new(
+        ErrorKind::DataCorrupted,
+        format!("the replicas of fragment \"{}\" differ", table.fragments[fragment_index].name),
+    )
+    .detail(format!("The row with key {} {difference}.", table.describe(&table.key, key)))
+    .hint("The new replica was modified outside Atoll. Use CANCEL MOVE to drop it.")
+    .table(&table.name)
 }

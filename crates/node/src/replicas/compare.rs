@@ -28,9 +28,9 @@ pub(crate) struct ChunkDiff {
 }
 
 /// Compares two runs that start at the same key.
-pub(crate) fn compare(table: &Table, serving: &RowRun, building: &RowRun) -> Result<ChunkDiff> {
-    let (left, right) = (keyed(table, serving)?, keyed(table, building)?);
-    let end = match (last_covered_key(&left, serving), last_covered_key(&right, building)) {
+pub(crate) fn compare(table: &Table, source: &RowRun, target: &RowRun) -> Result<ChunkDiff> {
+    let (left, right) = (with_keys(table, source)?, with_keys(table, target)?);
+    let end = match (last_covered_key(&left, source), last_covered_key(&right, target)) {
         (Some(a), Some(b)) => Some(if compare_keys(a, b) == Ordering::Greater { b } else { a }),
         (a, b) => a.or(b),
     };
@@ -57,10 +57,10 @@ pub(crate) fn compare(table: &Table, serving: &RowRun, building: &RowRun) -> Res
     Ok(ChunkDiff { differing, end: end.cloned(), rows })
 }
 
-fn keyed<'a>(table: &Table, run: &'a RowRun) -> Result<Vec<(Key, &'a Row)>> {
+fn with_keys<'a>(table: &Table, run: &'a RowRun) -> Result<Vec<(Key, &'a Row)>> {
     let rows: Vec<(Key, &Row)> = run.rows.iter().map(|row| (table.key_of(row), row)).collect();
-    let ascends = rows.is_sorted_by(|(a, _), (b, _)| compare_keys(a, b) == Ordering::Less);
-    if ascends {
+    let is_sorted = rows.is_sorted_by(|(a, _), (b, _)| compare_keys(a, b) == Ordering::Less);
+    if is_sorted {
         Ok(rows)
     } else {
         Err(Error::internal(format!("a site returned rows of table \"{}\" out of order", table.name)))

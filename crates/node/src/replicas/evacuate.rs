@@ -27,7 +27,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// `NotInPrerequisiteState`, naming the group.
 pub(super) fn check_spare_nodes(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
     let (catalog, alive) = (node.catalog.latest(), alive_nodes(node));
-    catalog.groups().try_for_each(|group| replacement(&catalog, group, &alive, leaving).map(drop))
+    catalog.groups().try_for_each(|group| members_after_replacement(&catalog, group, &alive, leaving).map(drop))
 }
 
 /// Replaces the members on `leaving` with sites on other nodes, one group at a time, and waits until the old members
@@ -40,7 +40,7 @@ pub(super) async fn replace_members(node: &Arc<NodeContext>, leaving: NodeId) ->
     for id in groups {
         let catalog = node.catalog.latest();
         let Some(group) = catalog.sites.get(&id) else { continue };
-        if let Some(members) = replacement(&catalog, group, &alive_nodes(node), leaving)? {
+        if let Some(members) = members_after_replacement(&catalog, group, &alive_nodes(node), leaving)? {
             tracing::info!(group = group.name, %leaving, members, "replacing a node's member of a replica group");
             let changes = vec![OptionChange::Set(GroupOptions::MEMBERS.to_owned(), members)];
             let txn = Txn::begin(node, maintenance_options());
@@ -61,27 +61,32 @@ fn node_of(catalog: &Catalog, site: SiteId) -> Option<NodeId> {
 }
 
 /// Returns the group's new `members` option, or `None` if it has no member on `leaving`.
-fn replacement(catalog: &Catalog, group: &Site, alive: &[NodeId], leaving: NodeId) -> Result<Option<String>> {
+fn members_after_replacement(
+    catalog: &Catalog,
+    group: &Site,
+    alive: &[NodeId],
+    leaving: NodeId,
+) -> Result<Option<String>> {
     let memberships = |node: NodeId| {
         let members = catalog.groups().flat_map(|other| catalog.storage_sites(other.id));
         members.filter(|member| node_of(catalog, *member) == Some(node)).count()
     };
     let (mut members, mut is_changed) = (catalog.storage_sites(group.id), false);
-    while let Some(at) = members.iter().position(|member| node_of(catalog, *member) == Some(leaving)) {
+    while let Some(position) = members.iter().position(|member| node_of(catalog, *member) == Some(leaving)) {
         let spares = catalog.sites.values().filter(|site| site.engine == SiteEngine::Embedded).filter_map(|site| {
             let node = site.node().filter(|node| *node != leaving && alive.contains(node))?;
             let is_free = members.iter().all(|member| node_of(catalog, *member) != Some(node));
             is_free.then(|| (memberships(node), site.id))
         });
-        let (_, spare) = spares.min().ok_or_else(|| no_spare_node(group, leaving))?;
-        members[at] = spare;
+        let (_, spare) = spares.min().ok_or_else(|| no_spare_node_error(group, leaving))?;
+        members[position] = spare;
         is_changed = true;
     }
     let names: Vec<String> = members.iter().map(|member| catalog.site_name(*member)).collect();
     Ok(is_changed.then(|| GroupOptions::format_members(names.iter().map(String::as_str))))
 }
 
-fn no_spare_node(group: &Site, leaving: NodeId) -> Error {
+fn no_spare_node_error(group: &Site, leaving: NodeId) -> Error {
     let name = &group.name;
     let message = format!("no other node can replace node {leaving} in replica group \"{name}\"");
     Error::new(ErrorKind::NotInPrerequisiteState, message)
@@ -95,38 +100,38 @@ fn no_spare_node(group: &Site, leaving: NodeId) -> Error {
 /// Waits until the group no longer needs the sites of `leaving`, and has removed its data from them if they are
 /// reachable.
 async fn wait_until_left(node: &Arc<NodeContext>, group: &Site, leaving: NodeId) -> Result<()> {
-    let mut progressed = Instant::now();
+    let mut last_progress = Instant::now();
     loop {
         node.role.check_term()?;
         let catalog = node.catalog.latest();
         let roster = Roster::read(&*node.home.branch().await?, group.id)?;
         let Some(roster) = roster.filter(|_| catalog.is_group(group.id)) else { return Ok(()) };
         let is_leaving = |site: &SiteId| node_of(&catalog, *site) == Some(leaving);
-        let is_being_emptied = alive_nodes(node).contains(&leaving) && roster.left.iter().any(is_leaving);
-        if !is_being_emptied && !roster.rule.members.iter().any(is_leaving) {
+        let is_being_emptied = alive_nodes(node).contains(&leaving) && roster.former_members.iter().any(is_leaving);
+        if !is_being_emptied && !roster.quorum_config.members.iter().any(is_leaving) {
             return Ok(());
         }
-        match obstacle(node, &catalog, group.id, &roster) {
-            Some(cause) if progressed.elapsed() >= STALL_TIMEOUT => {
+        match stall_reason(node, &catalog, group.id, &roster) {
+            Some(cause) if last_progress.elapsed() >= STALL_TIMEOUT => {
                 let message = format!("node {leaving} could not be replaced in replica group \"{}\"", group.name);
                 return Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
                     .detail(cause)
                     .hint("Fix the problem that atoll.group_members reports, and repeat the statement."));
             }
             Some(_) => {}
-            None => progressed = Instant::now(),
+            None => last_progress = Instant::now(),
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the reason why a group cannot change its members now, if there is one.
-fn obstacle(node: &Arc<NodeContext>, catalog: &Catalog, group: SiteId, roster: &Roster) -> Option<String> {
+fn stall_reason(node: &Arc<NodeContext>, catalog: &Catalog, group: SiteId, roster: &Roster) -> Option<String> {
     let info = node.sites.group(group)?.info()?;
     if let Some(problem) = info.problem {
         return Some(format!("The group is unavailable: {problem}."));
     }
-    let is_new = |name: &str| catalog.site(name).is_some_and(|site| !roster.rule.members.contains(&site.id));
+    let is_new = |name: &str| catalog.site(name).is_some_and(|site| !roster.quorum_config.members.contains(&site.id));
     let failing =
         info.members.iter().find(|member| is_new(&member.name) && (member.role == Role::Down || member.is_stuck()))?;
     Some(format!("The new member \"{}\" cannot be built.", failing.name))

@@ -25,11 +25,11 @@ pub(super) async fn accept_loss(node: &Arc<NodeContext>, table: &Table, fragment
 pub(super) async fn rebuild_replica(
     node: &Arc<NodeContext>,
     table: &Table,
-    at: usize,
+    fragment_index: usize,
     site: SiteId,
     wait: bool,
 ) -> Result<()> {
-    let fragment = &table.fragments[at];
+    let fragment = &table.fragments[fragment_index];
     let replicator = node.replicator.as_ref().ok_or_else(|| Error::internal("leaderless table has no replicator"))?;
     table.check_may_rebuild(fragment, site, &node.catalog.current.load().site_name(site))?;
     // Block writers until the other replicas have every write of this replica.

@@ -1,7 +1,7 @@
 //! Online backfill of replicas: the targets of fragment moves, and replicas that were marked stale while their site was
 //! down.
 //!
-//! The catalog lists these replicas (`Fragment::joining`, `Fragment::behind`), and every writer also writes to the
+//! The catalog lists these replicas (`Fragment::joining`, `Fragment::stale_replicas`), and every writer also writes to the
 //! joining ones (`transaction/write/backfill.rs`). This module supplies the rows that existed before. One task per replica
 //! scans the fragment in chunks, with one transaction per chunk ([`chunk`]). The task copies, verifies, and then
 //! promotes the replica in the catalog ([`backfill`]). [`compare`] and [`checkpoint`] contain the logic that needs no
@@ -60,13 +60,13 @@ pub(crate) type ReplicaKey = (FragmentId, SiteId);
 pub(crate) struct ReplicaManager {
     node: Arc<NodeContext>,
     /// Set if this node is the cluster's coordinator.
-    lead: Option<Arc<ClusterCoordinator>>,
+    cluster_coordinator: Option<Arc<ClusterCoordinator>>,
     /// The replicas that have a task. Replicas that move together are represented by the first one.
     tasks: Mutex<BTreeSet<ReplicaKey>>,
     /// The progress of each backfill.
-    standing: Mutex<BTreeMap<ReplicaKey, BackfillStatus>>,
+    backfill_status: Mutex<BTreeMap<ReplicaKey, BackfillStatus>>,
     /// The most recently finished moves.
-    ended: Mutex<VecDeque<MoveInfo>>,
+    finished_moves: Mutex<VecDeque<MoveInfo>>,
 }
 
 /// The status of one backfill.
@@ -79,18 +79,18 @@ struct BackfillStatus {
 }
 
 impl ReplicaManager {
-    pub(crate) fn new(node: Arc<NodeContext>, lead: Option<Arc<ClusterCoordinator>>) -> Arc<Self> {
+    pub(crate) fn new(node: Arc<NodeContext>, cluster_coordinator: Option<Arc<ClusterCoordinator>>) -> Arc<Self> {
         Arc::new(ReplicaManager {
             node,
-            lead,
+            cluster_coordinator,
             tasks: Mutex::default(),
-            standing: Mutex::default(),
-            ended: Mutex::default(),
+            backfill_status: Mutex::default(),
+            finished_moves: Mutex::default(),
         })
     }
 
-    fn standing(&self, replica: ReplicaKey) -> Option<BackfillStatus> {
-        self.standing.lock().get(&replica).cloned()
+    fn backfill_status(&self, replica: ReplicaKey) -> Option<BackfillStatus> {
+        self.backfill_status.lock().get(&replica).cloned()
     }
 }
 
@@ -107,13 +107,13 @@ impl DataLossHandler for ReplicaManager {
         !self.node.coordinator.has_ended() && self.node.catalog.current.load().sites.contains_key(&site)
     }
 
-    async fn site_lost_data(&self, site: SiteId, probe: &dyn Site) -> Result<()> {
+    async fn handle_data_loss(&self, site: SiteId, probe: &dyn Site) -> Result<()> {
         report_lost_site(&self.node, site).await?;
         // The order matters: an empty table must never be created while the catalog lists the replica as serving.
         recreate::create_missing_tables(&self.node.catalog.current.load_full(), probe).await
     }
 
-    async fn site_is_newer(&self, site: SiteId) -> Result<()> {
+    async fn handle_newer_site(&self, site: SiteId) -> Result<()> {
         repair::rebuild_embedded_replicas(self, site).await
     }
 }

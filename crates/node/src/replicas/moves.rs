@@ -16,15 +16,15 @@ use std::time::Duration;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a move, and waits for it to finish if requested.
-pub(crate) async fn move_fragment(manager: &ReplicaManager, order: MoveRequest) -> Result<()> {
-    let MoveRequest { table, fragment, from, to, wait } = order;
+pub(crate) async fn move_fragment(manager: &ReplicaManager, request: MoveRequest) -> Result<()> {
+    let MoveRequest { table, fragment, from, to, wait } = request;
     let begin = CatalogCommand::BeginMove { table: table.clone(), fragment: fragment.clone(), from, to: to.clone() };
     wait_for_purge(&manager.node, &table, &fragment, &to).await;
     apply(&manager.node, begin).await?;
     let catalog = manager.node.catalog.latest();
-    let (found, position) = catalog.fragment_named(Some(&table), &fragment)?;
+    let (moved_table, position) = catalog.fragment_named(Some(&table), &fragment)?;
     // The backfill task belongs to the root of the co-located tables.
-    let root = catalog.co_located(found.id).first().and_then(|id| catalog.tables.get(id)).unwrap_or(found);
+    let root = catalog.co_located(moved_table.id).first().and_then(|id| catalog.tables.get(id)).unwrap_or(moved_table);
     let replica = (root.fragments[position].id, catalog.site(&to).map_or(SiteId(0), |s| s.id));
     manager.node.serving.wake.notify_one();
     if wait { wait_for_backfill(manager, replica, &fragment).await } else { Ok(()) }
@@ -82,7 +82,7 @@ pub(super) async fn wait_for_backfill(manager: &ReplicaManager, replica: Replica
 
 /// Returns the error that stopped a backfill, if any. Must be called on the node that runs the backfill.
 pub(crate) fn backfill_error(manager: &ReplicaManager, replica: ReplicaKey) -> Option<Error> {
-    manager.standing(replica).filter(|status| status.failed)?.error
+    manager.backfill_status(replica).filter(|status| status.failed)?.error
 }
 
 /// Cancels a move.
@@ -103,14 +103,14 @@ async fn apply(node: &Arc<NodeContext>, command: CatalogCommand) -> Result<()> {
 pub(crate) fn list_moves(manager: &ReplicaManager) -> Vec<MoveInfo> {
     let definitions = manager.node.catalog.current.load_full();
     let site = |id: SiteId| definitions.site_name(id);
-    let mut all: Vec<MoveInfo> = manager.ended.lock().iter().cloned().collect();
-    let show = |table: &Table, position: usize, to: SiteId, replaces: Option<SiteId>, behind: bool| {
+    let mut all: Vec<MoveInfo> = manager.finished_moves.lock().iter().cloned().collect();
+    let move_info = |table: &Table, position: usize, to: SiteId, replaces: Option<SiteId>, is_stale: bool| {
         let fragment = &table.fragments[position];
-        let status = manager.standing((fragment.id, to));
+        let status = manager.backfill_status((fragment.id, to));
         let checkpoint = status.as_ref().map(|s| &s.checkpoint);
         let state = match checkpoint.map(|c| c.pass) {
-            _ if behind && fragment.lost => "waiting for ACCEPT DATA LOSS",
-            _ if behind => "waiting for the site",
+            _ if is_stale && fragment.lost => "waiting for ACCEPT DATA LOSS",
+            _ if is_stale => "waiting for the site",
             _ if status.as_ref().is_some_and(|s| s.failed) => "failed",
             None => "starting",
             Some(Pass::Copy) => "copying",
@@ -126,14 +126,21 @@ pub(crate) fn list_moves(manager: &ReplicaManager) -> Vec<MoveInfo> {
             rows: checkpoint.map_or(0, |c| c.rows),
             rows_estimated: manager.node.sites.statistics(table, fragment.id).rows,
             rows_written: checkpoint.map_or(0, |c| c.written),
-            began: checkpoint.map(|c| c.began),
+            started_at: checkpoint.map(|c| c.started_at),
             last_error: status.as_ref().and_then(|s| s.error.as_ref()).map(|e| e.message().to_owned()),
         }
     };
     for table in definitions.tables.values() {
         for (position, fragment) in table.fragments.iter().enumerate() {
-            all.extend(fragment.joining.iter().map(|(to, b)| show(table, position, *to, b.replaces, false)));
-            all.extend(fragment.behind.iter().map(|(to, b)| show(table, position, *to, b.replaces, true)));
+            all.extend(
+                fragment.joining.iter().map(|(to, pending)| move_info(table, position, *to, pending.replaces, false)),
+            );
+            all.extend(
+                fragment
+                    .stale_replicas
+                    .iter()
+                    .map(|(to, pending)| move_info(table, position, *to, pending.replaces, true)),
+            );
         }
     }
 

@@ -5,7 +5,7 @@
 
 use super::chunk::BackfillTarget;
 use crate::context::NodeContext;
-use crate::indexed_catalog::Definitions;
+use crate::indexed_catalog::IndexedCatalog;
 use crate::route;
 use crate::rows::read_run;
 use crate::serving::maintenance_options;
@@ -29,11 +29,11 @@ pub(super) fn suggests_outdated_table(error: &Error) -> bool {
 }
 
 /// Creates the tables that a site lacks. The catalog must already record that the site has lost its data.
-pub(crate) async fn create_missing_tables(definitions: &Definitions, site: &dyn Site) -> Result<()> {
+pub(crate) async fn create_missing_tables(definitions: &IndexedCatalog, site: &dyn Site) -> Result<()> {
     let id = site.id();
     for table in definitions.tables.values() {
         for fragment in &table.fragments {
-            if fragment.adopted.contains_key(&id) || !fragment.all_replicas().any(|copy| copy == id) {
+            if fragment.adopted.contains_key(&id) || !fragment.all_replicas().any(|replica_site| replica_site == id) {
                 continue;
             }
             let replica = Replica { site: id, fragment: fragment.id, table: table.clone() };
@@ -88,7 +88,7 @@ fn stale_replica(txn: &Txn, target: BackfillTarget) -> Result<Option<(Replica, R
     let Some(table) = catalog.tables.get(&target.table) else { return Ok(None) };
     let Some(position) = table.fragment_position(target.fragment) else { return Ok(None) };
     let fragment = &table.fragments[position];
-    let is_stale = fragment.joining.get(&target.site).is_some_and(|building| building.stale);
+    let is_stale = fragment.joining.get(&target.site).is_some_and(|pending| pending.stale);
     if !is_stale || fragment.adopted.contains_key(&target.site) || catalog.is_group(target.site) {
         return Ok(None);
     }

@@ -25,7 +25,7 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// other serving replica return an error from now on.
 pub(crate) async fn report_lost_site(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
     let name = node.catalog.latest().site_name(site);
-    stale::apply_replica_change(node, CatalogCommand::LoseSite { site: name.clone() }).await?;
+    stale::apply_replica_change(node, CatalogCommand::MarkSiteDataLost { site: name.clone() }).await?;
     let lost = node.catalog.latest().lost_fragments().filter(|(_, fragment)| fragment.replicas == [site]).count();
     if lost == 0 {
         tracing::warn!(site = name, "a site has lost data; its replicas are rebuilt from the others");
@@ -89,7 +89,9 @@ async fn rebuild(
     if table.leaderless().is_some() {
         return leaderless::rebuild_replica(&manager.node, table, position, site, wait).await;
     }
-    let has_member = |copy: &&SiteId| catalog.is_group(**copy) && catalog.storage_sites(**copy).contains(&site);
+    let has_member = |replica_site: &&SiteId| {
+        catalog.is_group(**replica_site) && catalog.storage_sites(**replica_site).contains(&site)
+    };
     if let Some(group) = fragment.replicas.iter().find(has_member) {
         return groups::rebuild_member(manager.node.sites.group(*group), &catalog, *group, site).await;
     }
@@ -101,7 +103,7 @@ async fn rebuild(
     let (table, name) = (table.name.clone(), fragment.name.clone());
     stale::apply_replica_change(
         &manager.node,
-        CatalogCommand::RebuildCopy { table, fragment: name, site: catalog.site_name(site) },
+        CatalogCommand::RebuildReplica { table, fragment: name, site: catalog.site_name(site) },
     )
     .await?;
     if wait { moves::wait_for_backfill(manager, (fragment.id, site), &fragment.name).await } else { Ok(()) }
@@ -109,11 +111,11 @@ async fn rebuild(
 
 async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossScope) -> Result<Vec<String>> {
     let mut keep = None;
-    let (fragments, nothing_lost): (Vec<(&Arc<Table>, usize)>, String) = match scope {
+    let (fragments, not_lost_message): (Vec<(&Arc<Table>, usize)>, String) = match scope {
         LossScope::Fragment { table, fragment, keep: site } => {
             keep = site.as_ref().map(|site| site_named(catalog, site)).transpose()?;
-            let found = catalog.fragment_named(table.as_deref(), fragment)?;
-            (vec![found], format!("fragment \"{fragment}\" is not lost"))
+            let table_and_position = catalog.fragment_named(table.as_deref(), fragment)?;
+            (vec![table_and_position], format!("fragment \"{fragment}\" is not lost"))
         }
         LossScope::Table(name) => {
             let missing = || Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"));
@@ -122,15 +124,16 @@ async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossS
         }
         LossScope::Site(name) => {
             let site = site_named(catalog, name)?;
-            let stores = |copy: SiteId| copy == site || catalog.storage_sites(copy).contains(&site);
+            let is_on_site =
+                |replica_site: SiteId| replica_site == site || catalog.storage_sites(replica_site).contains(&site);
             let all = catalog.tables.values().flat_map(positions);
-            let on_site = all.filter(|(table, position)| table.fragments[*position].all_replicas().any(stores));
+            let on_site = all.filter(|(table, position)| table.fragments[*position].all_replicas().any(is_on_site));
             (on_site.collect(), format!("site \"{name}\" has no lost fragment"))
         }
     };
     let mut outcomes = vec![];
-    let copies = fragments.iter().flat_map(|(table, position)| table.fragments[*position].all_replicas());
-    for group in copies.filter(|site| catalog.is_group(*site)).collect::<BTreeSet<_>>() {
+    let replica_sites = fragments.iter().flat_map(|(table, position)| table.fragments[*position].all_replicas());
+    for group in replica_sites.filter(|site| catalog.is_group(*site)).collect::<BTreeSet<_>>() {
         if let Some(site) = node.sites.group(group)
             && groups::accept_loss(&site, group).await?
         {
@@ -143,7 +146,7 @@ async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossS
         outcomes.extend(accept_loss(node, table, position, keep).await?);
     }
     if outcomes.is_empty() {
-        return Err(Error::new(ErrorKind::NotInPrerequisiteState, nothing_lost));
+        return Err(Error::new(ErrorKind::NotInPrerequisiteState, not_lost_message));
     }
     Ok(outcomes)
 }
@@ -169,7 +172,7 @@ async fn accept_loss(
     };
     let (rows, site) = match keep {
         Some(site) => (None, site),
-        None => fullest_replica(node, &catalog, table, position).await.map(|(rows, site)| (Some(rows), site))?,
+        None => replica_with_most_rows(node, &catalog, table, position).await.map(|(rows, site)| (Some(rows), site))?,
     };
     let site = catalog.site_name(site);
     let (table, fragment) = (table.name.clone(), fragment.name.clone());
@@ -180,7 +183,7 @@ async fn accept_loss(
 }
 
 /// Returns the row count and site of the replica with the most rows, taking co-located tables into account.
-async fn fullest_replica(
+async fn replica_with_most_rows(
     node: &Arc<NodeContext>,
     catalog: &Catalog,
     table: &Arc<Table>,
@@ -189,7 +192,7 @@ async fn fullest_replica(
     let fragment = &table.fragments[position];
     let mut counts: Vec<(usize, usize, SiteId)> = vec![];
     for site in fragment.all_replicas() {
-        let (mut total, mut own) = (0, 0);
+        let (mut total, mut table_rows) = (0, 0);
         for related in catalog.co_located_tables(table.id) {
             let replica = Replica { site, fragment: related.fragments[position].id, table: related.clone() };
             let rows = count_rows(node, &replica).await.map_err(|error| {
@@ -199,9 +202,9 @@ async fn fullest_replica(
                     .hint("Start that site, or name the replica to keep: ACCEPT DATA LOSS FOR FRAGMENT … USING site.")
             })?;
             total += rows;
-            own = if related.id == table.id { rows } else { own };
+            table_rows = if related.id == table.id { rows } else { table_rows };
         }
-        counts.push((total, own, site));
+        counts.push((total, table_rows, site));
     }
     let max_total = counts.iter().map(|(total, ..)| *total).max();
     counts.retain(|(total, ..)| Some(*total) == max_total);

@@ -18,12 +18,12 @@ const MARK_STALE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Marks the replicas on failed sites stale, and starts catch-up on sites that have returned. `warned` holds the sites
 /// for which a failure to do so was already logged.
 pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<SiteId>) {
-    let down: Vec<SiteId> = node.serving.down.lock().iter().copied().collect();
+    let down: Vec<SiteId> = node.serving.down_sites.lock().iter().copied().collect();
     for site in down {
         let outcome = mark_stale_if_down(node, site).await;
         match outcome {
             Ok(()) => {
-                node.serving.down.lock().remove(&site);
+                node.serving.down_sites.lock().remove(&site);
                 warned.remove(&site);
             }
             Err(error) if warned.insert(site) => {
@@ -35,8 +35,8 @@ pub(super) async fn check_sites(node: &Arc<NodeContext>, warned: &mut BTreeSet<S
     }
     let definitions = node.catalog.current.load_full();
     let fragments = definitions.tables.values().flat_map(|t| &t.fragments);
-    let behind = fragments.filter(|f| !f.lost).flat_map(|f| f.behind.keys().copied());
-    for site in behind.collect::<BTreeSet<_>>() {
+    let stale_sites = fragments.filter(|f| !f.lost).flat_map(|f| f.stale_replicas.keys().copied());
+    for site in stale_sites.collect::<BTreeSet<_>>() {
         let Ok(open) = node.sites.get(site) else { continue };
         // Check whether the site responds.
         if open.site.in_doubt().await.is_err() {
@@ -63,7 +63,7 @@ async fn mark_stale_if_down(node: &Arc<NodeContext>, site: SiteId) -> Result<()>
     if open.site.in_doubt().await.is_ok() {
         return Ok(());
     }
-    apply_replica_change(node, CatalogCommand::SetBehind { site: name.clone(), lost: false }).await?;
+    apply_replica_change(node, CatalogCommand::MarkSiteStale { site: name.clone(), lost: false }).await?;
     if has_left(node, definitions.sites.get(&site).and_then(|site| site.node())) {
         tracing::info!(site = name, "a site's node has left; its replicas were marked stale");
     } else {
@@ -87,18 +87,18 @@ pub(super) async fn apply_replica_change(node: &Arc<NodeContext>, command: Catal
 /// Waits until the replicas on `site` are marked stale or the site is available again.
 pub(crate) async fn mark_replicas_stale(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
     node.serving.queue_down_site(site);
-    let done = async {
+    let marked = async {
         loop {
             let state_changed = node.serving.step_finished.notified();
             tokio::pin!(state_changed);
             state_changed.as_mut().enable();
-            if !node.serving.down.lock().contains(&site) {
+            if !node.serving.down_sites.lock().contains(&site) {
                 return;
             }
             state_changed.await;
         }
     };
-    tokio::time::timeout(MARK_STALE_TIMEOUT, done).await.map_err(|_| {
+    tokio::time::timeout(MARK_STALE_TIMEOUT, marked).await.map_err(|_| {
         let name = node.catalog.current.load().site_name(site);
         Error::new(
             ErrorKind::SiteUnavailable,

@@ -6,7 +6,7 @@
 //! Invariants: a transaction that holds row locks never waits for another row. Transient errors are retried, and any
 //! other error aborts the repartition.
 
-use super::{RepartitionId, SplitManager, orders};
+use super::{RepartitionId, SplitManager, execute};
 use crate::context::NodeContext;
 use crate::replicas::{self, BatchSizer};
 use crate::route;
@@ -36,16 +36,20 @@ const MAX_SITE_DOWNTIME: Duration = Duration::from_secs(3);
 /// Starts a task for every repartition that has none.
 pub(super) fn start_tasks(splits: &Arc<SplitManager>, catalog: &Catalog) {
     for root in catalog.tables.values().filter(|t| !matches!(t.fragmentation, Fragmentation::Derived { .. })) {
-        let Some(attempt) = root.target_fragments().first().map(|target| target.id) else { continue };
-        if let Entry::Vacant(entry) = splits.building.lock().entry(attempt) {
+        let Some(repartition) = root.target_fragments().first().map(|target| target.id) else { continue };
+        if let Entry::Vacant(entry) = splits.in_progress.lock().entry(repartition) {
             entry.insert(initial_move_info(catalog, root));
-            tokio::spawn(RepartitionTask::new(catalog, root, attempt).run(Arc::downgrade(splits)));
+            tokio::spawn(RepartitionTask::new(catalog, root, repartition).run(Arc::downgrade(splits)));
         }
     }
 }
 
 fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
-    let sources: Vec<&str> = root.source_positions().into_iter().map(|at| root.fragments[at].name.as_str()).collect();
+    let sources: Vec<&str> = root
+        .source_positions()
+        .into_iter()
+        .map(|fragment_index| root.fragments[fragment_index].name.as_str())
+        .collect();
     let sites: BTreeSet<String> =
         root.target_fragments().iter().flat_map(|f| &f.replicas).map(|s| catalog.site_name(*s)).collect();
     MoveInfo {
@@ -57,23 +61,23 @@ fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
         rows: 0,
         rows_estimated: 0,
         rows_written: 0,
-        began: Some(wall_clock()),
+        started_at: Some(wall_clock()),
         last_error: None,
     }
 }
 
 /// A remaining step of a repartition.
-enum Work {
+enum TaskStep {
     /// Copies the rows of a source fragment after a key to the targets.
     Copy {
         table: RelationId,
-        at: usize,
+        fragment_index: usize,
         after: Option<Key>,
     },
     /// Copies rows that were skipped because other transactions had locked them.
     CopyLocked {
         table: RelationId,
-        at: usize,
+        fragment_index: usize,
         keys: Vec<Key>,
     },
     Verify(RelationId),
@@ -84,20 +88,26 @@ enum Work {
 struct RepartitionTask {
     /// The root of the co-located tables, as of the start of the task.
     root: Arc<Table>,
-    attempt: RepartitionId,
-    steps: VecDeque<Work>,
+    id: RepartitionId,
+    steps: VecDeque<TaskStep>,
     sizer: BatchSizer,
     /// Time since which a site has been down.
     down_since: Option<Instant>,
 }
 
 impl RepartitionTask {
-    fn new(catalog: &Catalog, root: &Arc<Table>, attempt: RepartitionId) -> RepartitionTask {
+    fn new(catalog: &Catalog, root: &Arc<Table>, repartition: RepartitionId) -> RepartitionTask {
         let tables = catalog.co_located(root.id);
-        let copy = |table| root.source_positions().into_iter().map(move |at| Work::Copy { table, at, after: None });
-        let mut steps: VecDeque<Work> = tables.iter().copied().flat_map(copy).collect();
-        steps.extend(tables.into_iter().map(Work::Verify).chain([Work::Switch]));
-        RepartitionTask { root: root.clone(), attempt, steps, sizer: BatchSizer::default(), down_since: None }
+        let copy = |table| {
+            root.source_positions().into_iter().map(move |fragment_index| TaskStep::Copy {
+                table,
+                fragment_index,
+                after: None,
+            })
+        };
+        let mut steps: VecDeque<TaskStep> = tables.iter().copied().flat_map(copy).collect();
+        steps.extend(tables.into_iter().map(TaskStep::Verify).chain([TaskStep::Switch]));
+        RepartitionTask { root: root.clone(), id: repartition, steps, sizer: BatchSizer::default(), down_since: None }
     }
 
     async fn run(mut self, manager: Weak<SplitManager>) {
@@ -124,7 +134,7 @@ impl RepartitionTask {
             .tables
             .get(&self.root.id)
             .and_then(|root| root.target_fragments().first())
-            .is_some_and(|f| f.id == self.attempt)
+            .is_some_and(|f| f.id == self.id)
     }
 
     fn end(&self, manager: &SplitManager, catalog: &Catalog) {
@@ -132,44 +142,47 @@ impl RepartitionTask {
         if catalog
             .tables
             .get(&self.root.id)
-            .is_some_and(|now| now.splitting.generation > self.root.splitting.generation)
+            .is_some_and(|current| current.repartitioning.generation > self.root.repartitioning.generation)
         {
             let targets: Vec<&str> = self.root.target_fragments().iter().map(|target| target.name.as_str()).collect();
             tracing::info!(table, targets = targets.join(", "), "new fragments are now serving");
-            splits.record_outcome(self.attempt, "done", None);
-        } else if splits.abort_error(self.attempt).is_none() {
-            splits.record_outcome(self.attempt, "cancelled", None);
+            splits.record_outcome(self.id, "done", None);
+        } else if splits.abort_error(self.id).is_none() {
+            splits.record_outcome(self.id, "cancelled", None);
         }
-        splits.building.lock().remove(&self.attempt);
+        splits.in_progress.lock().remove(&self.id);
     }
 
     fn handle_error(&mut self, manager: &SplitManager, error: Error) {
         use ErrorKind::{AdminShutdown, CannotConnectNow, CoordinatorChanged, SiteUnavailable};
         self.update_progress(manager, |info| info.last_error = Some(error.message().to_owned()));
         self.sizer.shrink();
-        let is_too_long = error.kind() == SiteUnavailable
+        let is_down_too_long = error.kind() == SiteUnavailable
             && self.down_since.get_or_insert_with(Instant::now).elapsed() > MAX_SITE_DOWNTIME
             && self.has_targets_on_other_sites();
         let is_transient = replicas::is_transient(&error)
             || matches!(error.kind(), AdminShutdown | CannotConnectNow | CoordinatorChanged);
-        if (is_transient && !is_too_long) || matches!(self.steps.front(), Some(Work::Abort(_))) {
+        if (is_transient && !is_down_too_long) || matches!(self.steps.front(), Some(TaskStep::Abort(_))) {
             tracing::info!(table = self.root.name, %error, "repartition is delayed");
         } else {
-            self.steps = [Work::Abort(error)].into();
+            self.steps = [TaskStep::Abort(error)].into();
         }
     }
 
     /// Returns true if a target is stored on a site that some source does not use, so that writers depend on an
     /// additional site.
     fn has_targets_on_other_sites(&self) -> bool {
-        let is_at_all = |site: &SiteId| {
-            self.root.source_positions().iter().all(|at| self.root.fragments[*at].replicas.contains(site))
+        let stores_all_sources = |site: &SiteId| {
+            self.root
+                .source_positions()
+                .iter()
+                .all(|fragment_index| self.root.fragments[*fragment_index].replicas.contains(site))
         };
-        !self.root.target_fragments().iter().flat_map(|target| &target.replicas).all(is_at_all)
+        !self.root.target_fragments().iter().flat_map(|target| &target.replicas).all(stores_all_sources)
     }
 
     fn update_progress(&self, manager: &SplitManager, change: impl FnOnce(&mut MoveInfo)) {
-        if let Some(info) = manager.building.lock().get_mut(&self.attempt) {
+        if let Some(info) = manager.in_progress.lock().get_mut(&self.id) {
             change(info);
         }
     }
@@ -177,32 +190,32 @@ impl RepartitionTask {
     /// Runs the next step. A failed step stays at the front of the queue.
     async fn step(&mut self, manager: &SplitManager) -> Result<()> {
         let next_steps = match self.steps.front() {
-            Some(Work::Copy { table, at, after }) => {
-                let began = Instant::now();
-                let next_steps = self.copy(manager, *table, *at, after.clone()).await?;
-                self.sizer.record_duration(began.elapsed());
+            Some(TaskStep::Copy { table, fragment_index, after }) => {
+                let started_at = Instant::now();
+                let next_steps = self.copy(manager, *table, *fragment_index, after.clone()).await?;
+                self.sizer.record_duration(started_at.elapsed());
                 next_steps
             }
-            Some(Work::CopyLocked { table, at, keys }) => {
+            Some(TaskStep::CopyLocked { table, fragment_index, keys }) => {
                 let (first, rest) = keys.split_at(1);
-                self.copy_keys(&manager.node, *table, *at, first.to_vec(), LockWait::Wait).await?;
-                self.copy_keys(&manager.node, *table, *at, rest.to_vec(), LockWait::SkipLocked)
+                self.copy_keys(&manager.node, *table, *fragment_index, first.to_vec(), LockWait::Wait).await?;
+                self.copy_keys(&manager.node, *table, *fragment_index, rest.to_vec(), LockWait::SkipLocked)
                     .await?
                     .into_iter()
                     .collect()
             }
-            Some(Work::Verify(table)) => {
+            Some(TaskStep::Verify(table)) => {
                 let isolation = Isolation::RepeatableRead;
                 let txn =
                     Txn::begin(&manager.node, BranchOptions { isolation, read_only: true, ..maintenance_options() });
                 txn.target_fill().verify_targets(&self.table(&txn, *table)?).await?;
                 vec![]
             }
-            Some(Work::Abort(error)) => return self.abort(manager, error).await,
-            Some(Work::Switch) | None => return self.switch(&manager.node).await,
+            Some(TaskStep::Abort(error)) => return self.abort(manager, error).await,
+            Some(TaskStep::Switch) | None => return self.switch(&manager.node).await,
         };
         self.steps.pop_front();
-        next_steps.into_iter().rev().for_each(|work| self.steps.push_front(work));
+        next_steps.into_iter().rev().for_each(|step| self.steps.push_front(step));
         Ok(())
     }
 
@@ -214,21 +227,28 @@ impl RepartitionTask {
     }
 
     /// Copies one chunk and returns the follow-up steps.
-    async fn copy(&self, manager: &SplitManager, id: RelationId, at: usize, after: Option<Key>) -> Result<Vec<Work>> {
+    async fn copy(
+        &self,
+        manager: &SplitManager,
+        id: RelationId,
+        fragment_index: usize,
+        after: Option<Key>,
+    ) -> Result<Vec<TaskStep>> {
         let txn = Txn::begin(&manager.node, maintenance_options());
         let table = self.table(&txn, id)?;
         // This lock waits for all writers that started before the targets existed.
         txn.lock_table(&table, TableLock::Write).await?;
-        let source = route::first_replica(&table, at)?;
+        let source = route::first_replica(&table, fragment_index)?;
         let run =
             rows::read_run(&*txn.branches().branch_at(source.site).await?, &source, after, self.sizer.rows()).await?;
         txn.rollback();
         let keys: Vec<Key> = run.rows.iter().map(|row| table.key_of(row)).collect();
-        let rest = (!run.reaches_end).then(|| Work::Copy { table: id, at, after: keys.last().cloned() });
-        let skipped = self.copy_keys(&manager.node, id, at, keys, LockWait::SkipLocked).await?;
+        let rest =
+            (!run.reaches_end).then(|| TaskStep::Copy { table: id, fragment_index, after: keys.last().cloned() });
+        let skipped = self.copy_keys(&manager.node, id, fragment_index, keys, LockWait::SkipLocked).await?;
         let tables = manager.node.catalog.latest().co_located_tables(id);
         let rows = |table: &Arc<Table>| {
-            let sources = table.splitting.succession.iter().flat_map(|succession| &succession.sources);
+            let sources = table.repartitioning.in_progress.iter().flat_map(|succession| &succession.sources);
             sources.map(|source| manager.node.sites.statistics(table, *source).rows).sum::<u64>()
         };
         let estimated = tables.iter().map(rows).sum();
@@ -245,19 +265,19 @@ impl RepartitionTask {
         &self,
         node: &Arc<NodeContext>,
         id: RelationId,
-        at: usize,
+        fragment_index: usize,
         keys: Vec<Key>,
         wait: LockWait,
-    ) -> Result<Option<Work>> {
+    ) -> Result<Option<TaskStep>> {
         if keys.is_empty() {
             return Ok(None);
         }
         let txn = Txn::begin(node, maintenance_options());
         let table = self.table(&txn, id)?;
         txn.lock_table(&table, TableLock::Write).await?;
-        let keys = txn.target_fill().copy_to_targets(&table, at, keys, wait).await?;
+        let keys = txn.target_fill().copy_to_targets(&table, fragment_index, keys, wait).await?;
         txn.commit().await?;
-        Ok((!keys.is_empty()).then_some(Work::CopyLocked { table: id, at, keys }))
+        Ok((!keys.is_empty()).then_some(TaskStep::CopyLocked { table: id, fragment_index, keys }))
     }
 
     /// Begins a transaction that holds the catalog lock, and checks that the repartition is still in progress.
@@ -280,15 +300,15 @@ impl RepartitionTask {
             return Err(Error::new(ErrorKind::SiteUnavailable, message));
         }
         let txn = self.begin_with_catalog_lock(node).await?;
-        orders::switch(node, &txn, &self.root.name).await
+        execute::switch(node, &txn, &self.root.name).await
     }
 
     async fn abort(&self, manager: &SplitManager, error: &Error) -> Result<()> {
         let txn = self.begin_with_catalog_lock(&manager.node).await?;
-        txn.apply(orders::step(&self.root.name, RepartitionStep::GiveUp)).await?;
+        txn.apply(execute::step_command(&self.root.name, RepartitionStep::Abort)).await?;
         tracing::error!(table = self.root.name, %error, "aborting repartition");
         // Record the error before committing, so that waiting sessions find it.
-        manager.record_outcome(self.attempt, "failed", Some(error.clone()));
+        manager.record_outcome(self.id, "failed", Some(error.clone()));
         txn.commit().await.map(drop)
     }
 }

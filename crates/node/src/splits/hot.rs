@@ -6,7 +6,7 @@
 
 use super::load::{self, Load};
 use super::policy::{self, Decision, MAX_FRAGMENTS, Policy, SplitObstacle};
-use super::{SplitManager, orders};
+use super::{SplitManager, execute};
 use crate::rows::Describe;
 use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, RepartitionOp, Result, Table};
 use atoll_ports::splits::HotFragment;
@@ -25,24 +25,26 @@ const MIN_HOT_OPERATIONS: f64 = 20.0;
 
 /// Evaluates the policy periodically until the node is dropped.
 pub(super) async fn run(manager: Weak<SplitManager>) {
-    let (began, mut policies) = (Instant::now(), BTreeMap::<RelationId, Policy>::new());
+    let (started_at, mut policies) = (Instant::now(), BTreeMap::<RelationId, Policy>::new());
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(manager) = manager.upgrade() else { return };
         let catalog = manager.node.catalog.latest();
-        policies.retain(|id, _| catalog.tables.get(id).is_some_and(|table| table.splitting.auto));
-        let roots: Vec<&Arc<Table>> = catalog.tables.values().filter(|table| table.splitting.auto).collect();
+        policies.retain(|id, _| catalog.tables.get(id).is_some_and(|table| table.repartitioning.auto));
+        let roots: Vec<&Arc<Table>> = catalog.tables.values().filter(|table| table.repartitioning.auto).collect();
         let co_located: Vec<_> = roots.iter().map(|root| catalog.co_located_tables(root.id)).collect();
         let loads = join_all(co_located.iter().map(|tables| load::co_located_loads(&manager.node, tables))).await;
         for (root, loads) in roots.into_iter().zip(loads) {
-            let name = |at: usize| root.fragments[at].name.clone();
-            let reshape = match policies.entry(root.id).or_default().step(began.elapsed(), root, &loads) {
-                Some(Decision::Split(at)) => RepartitionOp::Split { fragment: name(at), at: None },
+            let name = |fragment_index: usize| root.fragments[fragment_index].name.clone();
+            let operation = match policies.entry(root.id).or_default().step(started_at.elapsed(), root, &loads) {
+                Some(Decision::Split(fragment_index)) => {
+                    RepartitionOp::Split { fragment: name(fragment_index), at: None }
+                }
                 Some(Decision::Merge(a, b)) => RepartitionOp::Merge(name(a), name(b)),
                 None => continue,
             };
-            tracing::info!(table = root.name, ?reshape, "repartitioning a table because of its load");
-            if let Err(error) = orders::begin(&manager.node, &root.name, reshape, true).await {
+            tracing::info!(table = root.name, reshape = ?operation, "repartitioning a table because of its load");
+            if let Err(error) = execute::begin(&manager.node, &root.name, operation, true).await {
                 tracing::info!(table = root.name, %error, "could not start load-based repartition");
             }
         }
@@ -61,7 +63,7 @@ pub(super) async fn split_now(manager: &SplitManager, table: Option<&str>) -> Re
             let is_splittable =
                 |t: &&Arc<Table>| matches!(t.fragmentation, Fragmentation::Hash(_) | Fragmentation::Range(_));
             // Skip tables with a single fragment, which trivially has all of the load.
-            let has_several = |t: &&Arc<Table>| t.fragments.len() > 1 || t.splitting.auto;
+            let has_several = |t: &&Arc<Table>| t.fragments.len() > 1 || t.repartitioning.auto;
             catalog
                 .tables
                 .values()
@@ -74,21 +76,24 @@ pub(super) async fn split_now(manager: &SplitManager, table: Option<&str>) -> Re
     // Sample all tables before splitting any, so that their loads are measured at the same time.
     let co_located: Vec<_> = roots.iter().map(|root| catalog.co_located_tables(root.id)).collect();
     let loads = join_all(co_located.iter().map(|tables| load::co_located_loads(&manager.node, tables))).await;
-    let mut found = vec![];
+    let mut hot_fragments = vec![];
     for (root, loads) in roots.into_iter().zip(loads) {
-        let (weights, floor) = weights(&loads);
-        for at in policy::hot(&weights, floor) {
-            let (action, outcome) = split(manager, root, at, &loads[at]).await;
-            let detail = format!("{:.0} % of the load; {outcome}", 100.0 * weights[at] / weights.iter().sum::<f64>());
-            found.push(HotFragment {
+        let (weights, min_load) = weights(&loads);
+        for fragment_index in policy::hot_fragments(&weights, min_load) {
+            let (action, outcome) = split(manager, root, fragment_index, &loads[fragment_index]).await;
+            let detail = format!(
+                "{:.0} % of the load; {outcome}",
+                100.0 * weights[fragment_index] / weights.iter().sum::<f64>()
+            );
+            hot_fragments.push(HotFragment {
                 table: root.name.clone(),
-                fragment: root.fragments[at].name.clone(),
+                fragment: root.fragments[fragment_index].name.clone(),
                 action,
                 detail,
             });
         }
     }
-    Ok(found)
+    Ok(hot_fragments)
 }
 
 /// Returns the recent operation rates, and the minimum value at which a fragment is hot. For a table that is currently
@@ -102,23 +107,27 @@ fn weights(loads: &[Load]) -> (Vec<f64>, f64) {
 }
 
 /// Splits a hot fragment if that helps. Returns the action taken and its description.
-async fn split(manager: &SplitManager, root: &Table, at: usize, load: &Load) -> (&'static str, String) {
-    let reason = match policy::obstacle(root, at, load) {
+async fn split(manager: &SplitManager, root: &Table, fragment_index: usize, load: &Load) -> (&'static str, String) {
+    let reason = match policy::split_obstacle(root, fragment_index, load) {
         Some(SplitObstacle::UnsupportedKind) => "only hash and range fragments can be split".to_owned(),
         Some(SplitObstacle::TooManyFragments) => {
             format!("load-based splitting is limited to {MAX_FRAGMENTS} fragments per table")
         }
         Some(SplitObstacle::DominantKey(key)) => {
-            let columns: Vec<_> = root.fragmentation_positions().into_iter().map(|at| root.columns[at].id).collect();
+            let columns: Vec<_> = root
+                .fragmentation_positions()
+                .into_iter()
+                .map(|fragment_index| root.columns[fragment_index].id)
+                .collect();
             format!("most of it is on key {}, whose rows can be spread with SALT KEY", root.describe(&columns, &key))
         }
         None => {
-            let reshape = RepartitionOp::Split { fragment: root.fragments[at].name.clone(), at: None };
-            let splitting = async {
-                let started = orders::begin(&manager.node, &root.name, reshape, true).await?;
-                orders::wait_for(manager, &started).await.map(|()| started.targets)
+            let operation = RepartitionOp::Split { fragment: root.fragments[fragment_index].name.clone(), at: None };
+            let result = async {
+                let started = execute::begin(&manager.node, &root.name, operation, true).await?;
+                execute::wait_for(manager, &started).await.map(|()| started.targets)
             };
-            return match splitting.await {
+            return match result.await {
                 Ok(targets) => ("split", format!("split into {}", targets.join(" and "))),
                 Err(error) => ("failed", error.message().to_owned()),
             };

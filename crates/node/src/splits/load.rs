@@ -36,8 +36,8 @@ impl Load {
         self.operations += other.operations;
         self.per_second += other.per_second;
         for (key, count) in other.top_keys {
-            match self.top_keys.iter_mut().find(|(known, _)| same_values(known, &key)) {
-                Some((_, known)) => *known += count,
+            match self.top_keys.iter_mut().find(|(existing, _)| same_values(existing, &key)) {
+                Some((_, existing)) => *existing += count,
                 None => self.top_keys.push((key, count)),
             }
         }
@@ -53,8 +53,8 @@ impl Load {
             return (*count as f64 >= DOMINANT_SHARE * self.operations as f64).then(|| key.clone());
         }
         let keys = sum_by_key(&self.sample);
-        let all: f64 = keys.iter().map(|(_, weight)| weight).sum();
-        keys.into_iter().find(|(_, weight)| *weight >= DOMINANT_SHARE * all).map(|(key, _)| key.clone())
+        let total: f64 = keys.iter().map(|(_, weight)| weight).sum();
+        keys.into_iter().find(|(_, weight)| *weight >= DOMINANT_SHARE * total).map(|(key, _)| key.clone())
     }
 
     /// Returns the weighted median key of the recent load.
@@ -64,10 +64,10 @@ impl Load {
 
     /// Returns true if later operations use greater keys, so that the upper half of a split range would get all of
     /// them.
-    pub(super) fn ascends(&self) -> bool {
+    pub(super) fn is_ascending(&self) -> bool {
         let steps = self.sample.windows(2).map(|pair| compare_keys(&pair[0].0, &pair[1].0)).filter(|step| step.is_ne());
-        let (up, all) = steps.fold((0, 0), |(up, all), step| (up + usize::from(step.is_lt()), all + 1));
-        all >= MIN_SAMPLE_SIZE && up as f64 >= ASCENDING_SHARE * all as f64
+        let (up, total) = steps.fold((0, 0), |(up, total), step| (up + usize::from(step.is_lt()), total + 1));
+        total >= MIN_SAMPLE_SIZE && up as f64 >= ASCENDING_SHARE * total as f64
     }
 }
 
@@ -83,19 +83,19 @@ fn sum_by_key(keys: &[(Key, f64)]) -> Vec<(&Key, f64)> {
 pub(super) fn weighted_median(keys: &[(Key, f64)]) -> Option<Key> {
     let keys = sum_by_key(keys);
     let half = keys.iter().map(|(_, weight)| weight).sum::<f64>() / 2.0;
-    let cuts = keys.windows(2).scan(0.0, |below, pair| {
+    let candidates = keys.windows(2).scan(0.0, |below, pair| {
         *below += pair[0].1;
         Some((pair[1].0, (*below - half).abs()))
     });
-    cuts.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(key, _)| key.clone())
+    candidates.min_by(|a, b| a.1.total_cmp(&b.1)).map(|(key, _)| key.clone())
 }
 
 /// Collects the load from all nodes: with samples for the given tables, or without samples for all tables.
 pub(super) async fn gather(node: &Arc<NodeContext>, tables: Option<Vec<RelationId>>) -> BTreeMap<FragmentId, Load> {
-    let own = node.meters.read(tables.as_deref());
+    let local = node.meters.read(tables.as_deref());
     let mut loads: BTreeMap<FragmentId, Load> = BTreeMap::new();
-    for reading in node.role.gather_from_peers(own, &NodeRequest::Loads(tables)).await {
-        let LoadReading { fragment, operations, per_second, heavy: top_keys, sample } = reading;
+    for reading in node.role.gather_from_peers(local, &NodeRequest::Loads(tables)).await {
+        let LoadReading { fragment, operations, per_second, top_keys, sample } = reading;
         loads.entry(fragment).or_default().add(Load { operations, per_second, top_keys, sample });
     }
     loads

@@ -1,10 +1,10 @@
 //! Online repartitioning: splits, merges and salts fragments while their tables are in use, on request or based on
 //! load.
 //!
-//! The catalog records which *target fragments* will replace which *source fragments* (`Table::splitting`). Every
+//! The catalog records which *target fragments* will replace which *source fragments* (`Table::repartitioning`). Every
 //! writer also writes to the targets (`transaction/write/repartition.rs`).
 //!
-//! - [`orders`] starts a repartition.
+//! - [`execute`] starts a repartition.
 //! - [`backfill`] runs one task per repartition on the cluster coordinator. The task copies the existing rows to the
 //!   targets, and then switches to them.
 //! - [`meter`] counts, on every node, the operations of its transactions on each fragment.
@@ -23,7 +23,7 @@ mod backfill;
 mod hot;
 mod load;
 
-mod orders;
+mod execute;
 mod policy;
 
 use crate::context::{CatalogObserver, NodeContext};
@@ -49,16 +49,21 @@ type RepartitionId = FragmentId;
 pub(crate) struct SplitManager {
     node: Arc<NodeContext>,
     /// Repartitions that have a task on this node.
-    building: Mutex<BTreeMap<RepartitionId, MoveInfo>>,
+    in_progress: Mutex<BTreeMap<RepartitionId, MoveInfo>>,
     /// The most recently finished repartitions, each with its error if it failed.
-    ended: Mutex<VecDeque<(RepartitionId, MoveInfo, Option<Error>)>>,
+    finished: Mutex<VecDeque<(RepartitionId, MoveInfo, Option<Error>)>>,
     /// Notified when the catalog changes.
     changed: Arc<Notify>,
 }
 
 impl SplitManager {
     pub(crate) fn new(node: Arc<NodeContext>) -> Arc<Self> {
-        Arc::new(SplitManager { node, building: Mutex::default(), ended: Mutex::default(), changed: Arc::default() })
+        Arc::new(SplitManager {
+            node,
+            in_progress: Mutex::default(),
+            finished: Mutex::default(),
+            changed: Arc::default(),
+        })
     }
 
     /// Starts the background tasks. They end when the manager is dropped.
@@ -71,24 +76,24 @@ impl SplitManager {
 
     /// Returns the rows of `atoll.moves`.
     pub(crate) fn moves(&self) -> Vec<MoveInfo> {
-        let mut all: Vec<MoveInfo> = self.ended.lock().iter().map(|(_, info, _)| info.clone()).collect();
-        all.extend(self.building.lock().values().cloned());
+        let mut all: Vec<MoveInfo> = self.finished.lock().iter().map(|(_, info, _)| info.clone()).collect();
+        all.extend(self.in_progress.lock().values().cloned());
         all
     }
 
     /// Returns the error for which this node has aborted, or is about to abort, a repartition.
-    pub(crate) fn abort_error(&self, attempt: RepartitionId) -> Option<Error> {
-        self.ended.lock().iter().find(|(ended, ..)| *ended == attempt)?.2.clone()
+    pub(crate) fn abort_error(&self, repartition: RepartitionId) -> Option<Error> {
+        self.finished.lock().iter().find(|(finished, ..)| *finished == repartition)?.2.clone()
     }
 
-    fn record_outcome(&self, attempt: RepartitionId, state: &'static str, error: Option<Error>) {
-        let Some(info) = self.building.lock().get(&attempt).cloned() else { return };
+    fn record_outcome(&self, repartition: RepartitionId, state: &'static str, error: Option<Error>) {
+        let Some(info) = self.in_progress.lock().get(&repartition).cloned() else { return };
         let last_error = error.as_ref().map(|error| error.message().to_owned());
-        let mut ended = self.ended.lock();
-        ended.retain(|(known, ..)| *known != attempt);
-        ended.push_back((attempt, MoveInfo { state: state.into(), last_error, ..info }, error));
-        if ended.len() > MAX_FINISHED_REPARTITIONS {
-            ended.pop_front();
+        let mut finished = self.finished.lock();
+        finished.retain(|(id, ..)| *id != repartition);
+        finished.push_back((repartition, MoveInfo { state: state.into(), last_error, ..info }, error));
+        if finished.len() > MAX_FINISHED_REPARTITIONS {
+            finished.pop_front();
         }
     }
 }
@@ -115,8 +120,8 @@ impl CatalogObserver for SplitManager {
 
 #[dyn_async]
 impl Splitter for SplitManager {
-    async fn reshape(&self, table: &str, reshape: RepartitionOp) -> Result<()> {
-        orders::reshape(self, table, reshape).await
+    async fn repartition(&self, table: &str, operation: RepartitionOp) -> Result<()> {
+        execute::repartition(self, table, operation).await
     }
 
     async fn split_hot(&self, table: Option<&str>) -> Result<Vec<HotFragment>> {

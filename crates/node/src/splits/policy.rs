@@ -55,21 +55,24 @@ pub(super) enum SplitObstacle {
 
 /// Returns the load at which a fragment is hot, given its own load, the table's total load and the number of other
 /// fragments.
-fn threshold(own: f64, all: f64, others: usize, floor: f64) -> f64 {
-    floor.max(HOT_MIN_SHARE * all).max(HOT_MEAN_FACTOR * (all - own) / others.max(1) as f64)
+fn threshold(own: f64, total: f64, others: usize, min_load: f64) -> f64 {
+    min_load.max(HOT_MIN_SHARE * total).max(HOT_MEAN_FACTOR * (total - own) / others.max(1) as f64)
 }
 
 /// Returns the positions of the hot fragments, hottest first.
-pub(super) fn hot(loads: &[f64], floor: f64) -> Vec<usize> {
-    let all = loads.iter().sum();
-    let mut hot: Vec<usize> =
-        (0..loads.len()).filter(|at| loads[*at] >= threshold(loads[*at], all, loads.len() - 1, floor)).collect();
+pub(super) fn hot_fragments(loads: &[f64], min_load: f64) -> Vec<usize> {
+    let total = loads.iter().sum();
+    let mut hot: Vec<usize> = (0..loads.len())
+        .filter(|fragment_index| {
+            loads[*fragment_index] >= threshold(loads[*fragment_index], total, loads.len() - 1, min_load)
+        })
+        .collect();
     hot.sort_by(|a, b| loads[*b].total_cmp(&loads[*a]));
     hot
 }
 
-pub(super) fn obstacle(table: &Table, at: usize, load: &Load) -> Option<SplitObstacle> {
-    match table.fragments[at].bounds {
+pub(super) fn split_obstacle(table: &Table, fragment_index: usize, load: &Load) -> Option<SplitObstacle> {
+    match table.fragments[fragment_index].bounds {
         FragmentBounds::Hash { .. } | FragmentBounds::Range { .. } => {
             let too_many = (table.fragments.len() >= MAX_FRAGMENTS).then_some(SplitObstacle::TooManyFragments);
             too_many.or_else(|| load.dominant_key().map(SplitObstacle::DominantKey))
@@ -82,57 +85,62 @@ pub(super) fn obstacle(table: &Table, at: usize, load: &Load) -> Option<SplitObs
 fn siblings(table: &Table) -> Vec<(usize, usize)> {
     use FragmentBounds::{Hash, Range};
     let find = |predicate: &dyn Fn(&FragmentBounds) -> bool| table.fragments.iter().position(|f| predicate(&f.bounds));
-    let halves = |whole: &FragmentBounds| {
-        let lower = find(&|bounds| match (whole, bounds) {
+    let halves = |merged: &FragmentBounds| {
+        let lower = find(&|bounds| match (merged, bounds) {
             (Hash { remainder, .. }, Hash { remainder: own, .. }) => remainder == own,
             (Range { from, .. }, Range { from: own, .. }) => compare_bounds(from, own).is_eq(),
             _ => false,
         })?;
-        Some((lower, find(&|upper| table.fragments[lower].bounds.merged_with(upper).as_ref() == Some(whole))?))
+        Some((lower, find(&|upper| table.fragments[lower].bounds.merged_with(upper).as_ref() == Some(merged))?))
     };
-    table.splitting.by_load.iter().filter_map(halves).collect()
+    table.repartitioning.by_load.iter().filter_map(halves).collect()
 }
 
 /// The policy state for one table. Times are relative to an arbitrary origin.
 #[derive(Default)]
 pub(super) struct Policy {
     /// The time since which each fragment has been continuously hot.
-    hot: BTreeMap<FragmentId, Duration>,
-    cold: BTreeMap<(FragmentId, FragmentId), Duration>,
+    hot_fragments: BTreeMap<FragmentId, Duration>,
+    cold_since: BTreeMap<(FragmentId, FragmentId), Duration>,
     generation: u64,
-    quiet_until: Duration,
+    paused_until: Duration,
 }
 
 impl Policy {
     /// Records the loads of a table's fragments, given by position, and returns the action to take, if any.
     pub(super) fn step(&mut self, now: Duration, table: &Table, loads: &[Load]) -> Option<Decision> {
         let rates: Vec<f64> = loads.iter().map(|load| load.per_second).collect();
-        let (all, id) = (rates.iter().sum(), |at: usize| table.fragments[at].id);
+        let (total, id) = (rates.iter().sum(), |fragment_index: usize| table.fragments[fragment_index].id);
         let is_cold = |(a, b): &(usize, usize)| {
             let both = rates[*a] + rates[*b];
-            both < COLD_FRACTION * threshold(both, all, rates.len() - 2, MIN_HOT_RATE)
+            both < COLD_FRACTION * threshold(both, total, rates.len() - 2, MIN_HOT_RATE)
         };
         let (hot, cold): (_, Vec<_>) =
-            (hot(&rates, MIN_HOT_RATE), siblings(table).into_iter().filter(is_cold).collect());
-        self.hot = update_since(&self.hot, hot.iter().map(|at| id(*at)), now);
-        self.cold = update_since(&self.cold, cold.iter().map(|(a, b)| (id(*a), id(*b))), now);
-        if table.splitting.succession.is_some() {
-            self.quiet_until = now + RETRY_DELAY;
-        } else if std::mem::replace(&mut self.generation, table.splitting.generation) != table.splitting.generation {
-            self.quiet_until = now + COOLDOWN;
+            (hot_fragments(&rates, MIN_HOT_RATE), siblings(table).into_iter().filter(is_cold).collect());
+        self.hot_fragments =
+            update_since(&self.hot_fragments, hot.iter().map(|fragment_index| id(*fragment_index)), now);
+        self.cold_since = update_since(&self.cold_since, cold.iter().map(|(a, b)| (id(*a), id(*b))), now);
+        if table.repartitioning.in_progress.is_some() {
+            self.paused_until = now + RETRY_DELAY;
+        } else if std::mem::replace(&mut self.generation, table.repartitioning.generation)
+            != table.repartitioning.generation
+        {
+            self.paused_until = now + COOLDOWN;
         }
-        if now < self.quiet_until {
+        if now < self.paused_until {
             return None;
         }
-        let helps = |at: usize| {
-            let is_ascending =
-                matches!(table.fragments[at].bounds, FragmentBounds::Range { .. }) && loads[at].ascends();
-            !is_ascending && obstacle(table, at, &loads[at]).is_none()
+        let is_worth_splitting = |fragment_index: usize| {
+            let is_ascending = matches!(table.fragments[fragment_index].bounds, FragmentBounds::Range { .. })
+                && loads[fragment_index].is_ascending();
+            !is_ascending && split_obstacle(table, fragment_index, &loads[fragment_index]).is_none()
         };
-        let split = hot.into_iter().find(|at| now >= self.hot[&id(*at)] + SPLIT_DELAY && helps(*at));
-        let merge = || cold.into_iter().find(|(a, b)| now >= self.cold[&(id(*a), id(*b))] + MERGE_DELAY);
+        let split = hot.into_iter().find(|fragment_index| {
+            now >= self.hot_fragments[&id(*fragment_index)] + SPLIT_DELAY && is_worth_splitting(*fragment_index)
+        });
+        let merge = || cold.into_iter().find(|(a, b)| now >= self.cold_since[&(id(*a), id(*b))] + MERGE_DELAY);
         let decision = split.map(Decision::Split).or_else(|| merge().map(|(a, b)| Decision::Merge(a, b)))?;
-        self.quiet_until = now + RETRY_DELAY;
+        self.paused_until = now + RETRY_DELAY;
         Some(decision)
     }
 }

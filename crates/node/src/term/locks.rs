@@ -16,7 +16,7 @@ use tokio::sync::mpsc::UnboundedSender;
 pub(super) struct ClusterLocks {
     cache: Mutex<LockCache<Resource>>,
     /// Messages to the lock manager: a few for each lock.
-    out: UnboundedSender<MemberMessage>,
+    sender: UnboundedSender<MemberMessage>,
     granted: Notify,
 }
 
@@ -31,18 +31,18 @@ pub(crate) struct ClusterLockGuard {
 }
 
 impl ClusterLocks {
-    pub(super) fn new(out: UnboundedSender<MemberMessage>) -> ClusterLocks {
-        ClusterLocks { cache: Mutex::default(), out, granted: Notify::new() }
+    pub(super) fn new(sender: UnboundedSender<MemberMessage>) -> ClusterLocks {
+        ClusterLocks { cache: Mutex::default(), sender, granted: Notify::new() }
     }
 
     /// Sends a message to the lock manager. A closed channel means that this node has left the term and lost its locks.
     fn send(&self, message: MemberMessage) {
-        let _ = self.out.send(message);
+        let _ = self.sender.send(message);
     }
 
-    fn send_release(&self, resource: Resource, left: Option<LockDowngrade>) {
-        if let Some((keep, number)) = left {
-            self.send(MemberMessage::ReleaseLock(resource, keep, number));
+    fn send_release(&self, resource: Resource, downgrade: Option<LockDowngrade>) {
+        if let Some((remaining_mode, value)) = downgrade {
+            self.send(MemberMessage::ReleaseLock(resource, remaining_mode, value));
         }
     }
 
@@ -55,10 +55,10 @@ impl ClusterLocks {
         self.send(MemberMessage::Leave);
     }
 
-    pub(super) fn handle_notice(&self, notice: LockNotification<Resource>) {
+    pub(super) fn handle_notice(&self, notification: LockNotification<Resource>) {
         let mut cache = self.cache.lock();
-        if let Some((resource, left)) = cache.handle_notification(notice) {
-            self.send_release(resource, Some(left));
+        if let Some((resource, downgrade)) = cache.handle_notification(notification) {
+            self.send_release(resource, Some(downgrade));
         }
         drop(cache);
         self.granted.notify_waiters();
@@ -120,12 +120,12 @@ impl Term {
 
     /// Returns the highest value attached to a lock. The caller must hold the lock.
     pub(crate) fn lock_value(&self, resource: Resource) -> u64 {
-        self.locks.cache.lock().number(resource)
+        self.locks.cache.lock().value(resource)
     }
 
     /// Attaches a value to a lock, which is passed to the next node that acquires it.
-    pub(crate) fn set_lock_value(&self, resource: Resource, number: u64) {
-        self.locks.cache.lock().raise_number(resource, number);
+    pub(crate) fn set_lock_value(&self, resource: Resource, value: u64) {
+        self.locks.cache.lock().raise_value(resource, value);
     }
 }
 
@@ -136,8 +136,8 @@ impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         let WaitGuard(term, resource, mode) = self;
         let mut cache = term.locks.cache.lock();
-        let left = cache.remove_waiter(*resource, *mode);
-        term.locks.send_release(*resource, left);
+        let downgrade = cache.remove_waiter(*resource, *mode);
+        term.locks.send_release(*resource, downgrade);
     }
 }
 
@@ -151,8 +151,8 @@ impl ClusterLockGuard {
 impl Drop for ClusterLockGuard {
     fn drop(&mut self) {
         let mut cache = self.term.locks.cache.lock();
-        let left = cache.release(self.resource, self.mode);
-        self.term.locks.send_release(self.resource, left);
+        let downgrade = cache.release(self.resource, self.mode);
+        self.term.locks.send_release(self.resource, downgrade);
     }
 }
 

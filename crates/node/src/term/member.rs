@@ -4,7 +4,7 @@
 //! Invariant: this node's membership ends when the stream closes or the lease expires.
 
 use super::locks::ClusterLocks;
-use super::wire::{self, LeaderMessage, MemberMessage, StreamRequest};
+use super::wire::{self, CoordinatorMessage, MemberMessage, StreamRequest};
 use super::{Links, Term, term_ended};
 use atoll_model::Result;
 use atoll_ports::transport::{Incoming, Outgoing, RpcStream};
@@ -21,24 +21,24 @@ impl Term {
     ///
     /// # Errors
     /// A transport error, or the coordinator's reason for not admitting this node.
-    pub(crate) async fn enter(links: Arc<dyn Links>) -> Result<Arc<Term>> {
+    pub(crate) async fn join(links: Arc<dyn Links>) -> Result<Arc<Term>> {
         let epoch = links.epoch();
-        let opening = wire::encode(epoch, &StreamRequest::Enter { writer: links.writer() })?;
-        let RpcStream { outgoing, mut incoming } = links.open_stream(links.coordinator_node(), opening).await?;
+        let request = wire::encode(epoch, &StreamRequest::Enter { writer: links.writer_id() })?;
+        let RpcStream { outgoing, mut incoming } = links.open_stream(links.coordinator_node(), request).await?;
         // Until admission, the coordinator treats the open stream as a heartbeat.
         let me = loop {
             let message = incoming.next().await.ok_or_else(term_ended)??;
-            if let LeaderMessage::Admitted(me) = wire::decode(epoch, &message)? {
+            if let CoordinatorMessage::Admitted(me) = wire::decode(epoch, &message)? {
                 break me;
             }
         };
-        let (out, queued) = mpsc::unbounded_channel();
-        let term = Arc::new(Term::new(links, me, ClusterLocks::new(out.clone())));
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let term = Arc::new(Term::new(links, me, ClusterLocks::new(sender.clone())));
         // This node has no record of earlier partially applied commits.
         term.mark_unapplied(None);
-        term.clone().spawn_stream_tasks(outgoing, incoming, out, queued);
+        term.clone().spawn_stream_tasks(outgoing, incoming, sender, receiver);
         // The node gets its lease with the response to its first heartbeat.
-        while term.check().is_err() {
+        while term.check_lease().is_err() {
             if term.has_ended() {
                 return Err(term_ended());
             }
@@ -48,10 +48,10 @@ impl Term {
     }
 
     /// Creates the coordinator's own membership, using one end of a loopback stream.
-    pub(crate) fn for_coordinator(links: Arc<dyn Links>, me: Incarnation, own: RpcStream) -> Arc<Term> {
-        let (out, queued) = mpsc::unbounded_channel();
-        let term = Arc::new(Term::new(links, me, ClusterLocks::new(out.clone())));
-        term.clone().spawn_stream_tasks(own.outgoing, own.incoming, out, queued);
+    pub(crate) fn for_coordinator(links: Arc<dyn Links>, me: Incarnation, stream: RpcStream) -> Arc<Term> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let term = Arc::new(Term::new(links, me, ClusterLocks::new(sender.clone())));
+        term.clone().spawn_stream_tasks(stream.outgoing, stream.incoming, sender, receiver);
         term
     }
 
@@ -60,34 +60,34 @@ impl Term {
         self: Arc<Self>,
         outgoing: Outgoing,
         incoming: Incoming,
-        out: UnboundedSender<MemberMessage>,
-        queued: UnboundedReceiver<MemberMessage>,
+        sender: UnboundedSender<MemberMessage>,
+        receiver: UnboundedReceiver<MemberMessage>,
     ) {
         let epoch = self.links.epoch();
         tokio::spawn(async move {
-            let ended = tokio::select! {
-                ended = forward_messages(epoch, queued, outgoing) => ended,
-                ended = self.listen(incoming, &out) => ended,
-                ended = self.send_heartbeats(&out) => ended,
+            let result = tokio::select! {
+                result = forward_messages(epoch, receiver, outgoing) => result,
+                result = self.receive_messages(incoming, &sender) => result,
+                result = self.send_heartbeats(&sender) => result,
                 () = self.ended() => Ok(()),
             };
-            if let Err(error) = ended {
+            if let Err(error) = result {
                 tracing::info!(epoch, me = %self.me, %error, "this node has left the term");
             }
             self.end();
         });
     }
 
-    async fn listen(&self, mut incoming: Incoming, out: &UnboundedSender<MemberMessage>) -> Result<()> {
+    async fn receive_messages(&self, mut incoming: Incoming, sender: &UnboundedSender<MemberMessage>) -> Result<()> {
         while let Some(message) = incoming.next().await {
             match wire::decode(self.links.epoch(), &message?)? {
-                LeaderMessage::Lock(notice) => self.locks.handle_notice(notice),
-                LeaderMessage::Lease(sent_at, lease) => self.extend_lease(sent_at, lease),
-                LeaderMessage::View(version, view) => {
+                CoordinatorMessage::Lock(notification) => self.locks.handle_notice(notification),
+                CoordinatorMessage::Lease(sent_at, lease) => self.extend_lease(sent_at, lease),
+                CoordinatorMessage::View(version, view) => {
                     self.install_view(view).await?;
-                    let _ = out.send(MemberMessage::AckView(version));
+                    let _ = sender.send(MemberMessage::AckView(version));
                 }
-                LeaderMessage::Admitted(_) => {}
+                CoordinatorMessage::Admitted(_) => {}
             }
         }
         Err(term_ended())
@@ -99,31 +99,31 @@ impl Term {
     /// This also fences incarnations that left before this node joined, because incarnations join a term in numeric
     /// order.
     async fn install_view(&self, view: Vec<Incarnation>) -> Result<()> {
-        let last = {
-            let mut known = self.view.lock();
-            if known.iter().any(|member| !view.contains(member)) {
+        let max_incarnation = {
+            let mut current_view = self.view.lock();
+            if current_view.iter().any(|member| !view.contains(member)) {
                 // Do this before installing the view, after which departed members are no longer consulted.
                 self.mark_unapplied(None);
             }
-            let last = known.iter().chain(&view).map(|member| member.run).max();
-            known.clone_from(&view);
-            last.unwrap_or(0)
+            let max_incarnation = current_view.iter().chain(&view).map(|member| member.number).max();
+            current_view.clone_from(&view);
+            max_incarnation.unwrap_or(0)
         };
-        self.links.admit_only(&view, last).await
+        self.links.admit_only(&view, max_incarnation).await
     }
 
     /// Sends heartbeats until the lease expires. The coordinator sends none.
-    async fn send_heartbeats(&self, out: &UnboundedSender<MemberMessage>) -> Result<()> {
+    async fn send_heartbeats(&self, sender: &UnboundedSender<MemberMessage>) -> Result<()> {
         if self.is_coordinator() {
             return std::future::pending().await;
         }
-        let first = self.now();
+        let started_at = self.now();
         loop {
-            let _ = out.send(MemberMessage::Heartbeat(self.now()));
+            let _ = sender.send(MemberMessage::Heartbeat(self.now()));
             tokio::time::sleep(HEARTBEAT_INTERVAL).await;
             // Allow extra time for the first responses.
-            if self.now() > first + 2_000_000 {
-                self.check()?;
+            if self.now() > started_at + 2_000_000 {
+                self.check_lease()?;
             }
         }
     }

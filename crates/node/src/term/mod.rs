@@ -16,7 +16,7 @@
 //! A failed node is fenced at the sites and in the replicated metadata, and the coordinator recovers its unfinished
 //! transactions. If the coordinator fails, a new term starts, much like a restart.
 //!
-//! Invariant: a node serves requests only while its lease is valid ([`Term::check`]), and its locks are not reassigned
+//! Invariant: a node serves requests only while its lease is valid ([`Term::check_lease`]), and its locks are not reassigned
 //! before the lease has expired.
 
 mod locks;
@@ -79,11 +79,11 @@ pub trait Links: Send + Sync {
     ///
     /// # Errors
     /// A transport error.
-    async fn open_stream(&self, node: NodeId, opening: Bytes) -> Result<RpcStream>;
+    async fn open_stream(&self, node: NodeId, request: Bytes) -> Result<RpcStream>;
 
     /// Returns the remaining time during which no other node can become the coordinator. Meaningful only on the
     /// coordinator.
-    fn remaining_tenure(&self) -> Duration;
+    fn remaining_lease(&self) -> Duration;
 
     /// Returns the remaining time during which nodes may still be active in earlier terms. Meaningful only on the
     /// coordinator.
@@ -99,7 +99,7 @@ pub trait Links: Send + Sync {
     async fn wait_until_caught_up(&self) -> Result<()>;
 
     /// Returns the writer ID under which this node commits to the replicated metadata.
-    fn writer(&self) -> u64;
+    fn writer_id(&self) -> u64;
 
     /// Returns a timestamp that is unique in the cluster and greater than every timestamp generated before this call.
     ///
@@ -117,7 +117,7 @@ pub trait Links: Send + Sync {
     ///
     /// # Errors
     /// `CoordinatorChanged` if the term has ended.
-    async fn admit_only(&self, runs: &[Incarnation], up_to: u32) -> Result<()>;
+    async fn admit_only(&self, incarnations: &[Incarnation], up_to: u32) -> Result<()>;
 
     /// Adds the spare node at `address` (`host:port`) to the cluster, and waits until it has a site.
     ///
@@ -125,20 +125,20 @@ pub trait Links: Send + Sync {
     /// - `DuplicateObject` if a node with its ID already exists.
     /// - `NotInPrerequisiteState` if the node is not waiting to join.
     /// - `SiteUnavailable` if it is unreachable or takes too long.
-    async fn add(&self, address: &str) -> Result<()>;
+    async fn add_node(&self, address: &str) -> Result<()>;
 
     /// Permanently removes a drained node from the cluster.
     ///
     /// # Errors
     /// `ObjectInUse` if it is the last node, or `SiteUnavailable`, after which the call can be retried.
-    async fn remove(&self, node: NodeId) -> Result<()>;
+    async fn remove_node(&self, node: NodeId) -> Result<()>;
 }
 
 /// A node's membership in a term.
 pub(crate) struct Term {
     links: Arc<dyn Links>,
     me: Incarnation,
-    began: Instant,
+    started_at: Instant,
     /// Expiry of this node's lease, in microseconds since `started_at`.
     lease_expiry: AtomicU64,
     view: Mutex<Vec<Incarnation>>,
@@ -173,7 +173,7 @@ impl Term {
         Term {
             links,
             me,
-            began: Instant::now(),
+            started_at: Instant::now(),
             lease_expiry: AtomicU64::new(0),
             view: Mutex::new(vec![me]),
             locks,
@@ -207,11 +207,11 @@ impl Term {
     /// Resolves when this node is no longer a member of the term.
     pub(crate) async fn ended(&self) {
         // This cannot fail, because `self` owns the sender.
-        let _ = self.term_ended.subscribe().wait_for(|over| *over).await;
+        let _ = self.term_ended.subscribe().wait_for(|has_ended| *has_ended).await;
     }
 
     fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
     /// Extends this node's lease to `lease` after the time `since`.
@@ -225,7 +225,7 @@ impl Term {
     ///
     /// # Errors
     /// `CoordinatorChanged` if the lease has expired or the term has ended.
-    pub(crate) fn check(&self) -> Result<()> {
+    pub(crate) fn check_lease(&self) -> Result<()> {
         if self.has_ended() {
             return Err(term_ended());
         }
@@ -234,7 +234,7 @@ impl Term {
             return Ok(());
         }
         if self.is_coordinator() {
-            self.extend_lease(now, self.links.remaining_tenure());
+            self.extend_lease(now, self.links.remaining_lease());
         }
         if now < self.lease_expiry.load(Ordering::Relaxed) { Ok(()) } else { Err(term_ended()) }
     }
@@ -246,7 +246,8 @@ impl Term {
 
     /// Returns the expiry of this node's lease, or `None` if it is the coordinator.
     pub(crate) fn follower_lease_expiry(&self) -> Option<Instant> {
-        (!self.is_coordinator()).then(|| self.began + Duration::from_micros(self.lease_expiry.load(Ordering::Relaxed)))
+        (!self.is_coordinator())
+            .then(|| self.started_at + Duration::from_micros(self.lease_expiry.load(Ordering::Relaxed)))
     }
 
     /// Returns the other current members of the term.
@@ -255,8 +256,8 @@ impl Term {
     }
 
     /// Returns true if a node has left the term since `instant`, so that its commits can no longer be checked.
-    pub(crate) fn has_lost_since(&self, moment: Instant) -> bool {
-        self.unapplied.lock().last_failure_at.is_some_and(|last| last >= moment)
+    pub(crate) fn has_member_left_since(&self, instant: Instant) -> bool {
+        self.unapplied.lock().last_failure_at.is_some_and(|last| last >= instant)
     }
 
     pub(crate) fn includes(&self, member: Incarnation) -> bool {
@@ -322,7 +323,7 @@ impl Term {
         let version = tracker.version;
         match participants {
             None => (tracker.last_failure, tracker.last_failure_at) = (version, Some(Instant::now())),
-            Some(some) => tracker.by_participant.extend(some.iter().map(|p| (*p, version))),
+            Some(participants) => tracker.by_participant.extend(participants.iter().map(|p| (*p, version))),
         }
     }
 
@@ -335,13 +336,13 @@ impl Term {
     /// Records that all nodes have confirmed that `participant` has no unapplied commits, as of `version`.
     pub(crate) fn mark_applied(&self, participant: ParticipantId, version: u64) {
         let mut tracker = self.unapplied.lock();
-        let cleared = tracker.confirmed.entry(participant).or_default();
-        *cleared = version.max(*cleared);
+        let confirmed = tracker.confirmed.entry(participant).or_default();
+        *confirmed = version.max(*confirmed);
     }
 
     /// Notifies all other members of purged replicas.
-    pub(crate) async fn broadcast_purged(&self, done: &[Purge]) {
-        self.broadcast(&NodeRequest::Purged(done.to_vec())).await;
+    pub(crate) async fn broadcast_purged(&self, purged: &[Purge]) {
+        self.broadcast(&NodeRequest::Purged(purged.to_vec())).await;
     }
 }
 

@@ -4,7 +4,7 @@
 //! variants is part of the format.
 //!
 //! Two releases must interoperate during a rolling upgrade, so existing messages never change. New variants are
-//! appended, and [`NodeRequest::since`] returns the version that introduced each. A message carries the oldest version
+//! appended, and [`NodeRequest::min_version`] returns the version that introduced each. A message carries the oldest version
 //! that supports it, so an older node rejects only the requests that it does not support, and the sender proceeds
 //! without them.
 //!
@@ -40,7 +40,7 @@ pub(crate) enum Resource {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum StreamRequest {
     /// Requests admission to the term, with the node's writer ID for the replicated metadata. The node then sends
-    /// [`MemberMessage`]s and receives [`LeaderMessage`]s.
+    /// [`MemberMessage`]s and receives [`CoordinatorMessage`]s.
     Enter { writer: u64 },
     /// Registers a read on these participants. The reader receives [`ReadInstruction`]s, and responds to each
     /// [`ReadInstruction::Open`] with `()` once it has taken its snapshots.
@@ -54,7 +54,7 @@ pub(crate) enum MemberMessage {
     RequestLock(Resource, Mode),
     /// Releases or downgrades a lock, with the mode that remains and the attached value.
     ReleaseLock(Resource, Option<Mode>, u64),
-    /// A heartbeat. Its timestamp is echoed in [`LeaderMessage::Lease`].
+    /// A heartbeat. Its timestamp is echoed in [`CoordinatorMessage::Lease`].
     Heartbeat(u64),
     /// Acknowledges this version of the view.
     AckView(u64),
@@ -64,7 +64,7 @@ pub(crate) enum MemberMessage {
 
 /// A message from the coordinator to a member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum LeaderMessage {
+pub(crate) enum CoordinatorMessage {
     /// The member is admitted with this incarnation.
     Admitted(Incarnation),
     /// The version and the members of the view.
@@ -94,7 +94,7 @@ pub(crate) enum NodeRequest {
     /// Announces that these replicas were purged. Response: `()`.
     Purged(Vec<Purge>),
     /// Announces acknowledged commits that these participants have not applied yet. Response: `()`.
-    Overdue(Vec<ParticipantId>),
+    UnappliedCommits(Vec<ParticipantId>),
     /// Checks that none of the node's commits spanning `new` and one of `others` was partially applied within
     /// `max_age`. Response: `bool`.
     CheckConsistency { others: Vec<ParticipantId>, new: ParticipantId, max_age: Duration },
@@ -149,7 +149,7 @@ pub(crate) enum NodeRequest {
 
 impl NodeRequest {
     /// Returns the format version that introduced this request.
-    fn since(&self) -> u8 {
+    fn min_version(&self) -> u8 {
         match self {
             NodeRequest::CheckMutualConsistency { .. } | NodeRequest::ClusterLocks => 2,
             NodeRequest::CommitTimestamps => 3,
@@ -164,15 +164,15 @@ impl NodeRequest {
 
 /// Encodes a request for a term.
 pub(crate) fn encode_request(epoch: u64, request: &NodeRequest) -> Result<Bytes> {
-    write(request.since(), epoch, request)
+    encode_with_version(request.min_version(), epoch, request)
 }
 
 /// Encodes any other message for a term.
 pub(crate) fn encode(epoch: u64, message: &impl Serialize) -> Result<Bytes> {
-    write(FIRST_VERSION, epoch, message)
+    encode_with_version(FIRST_VERSION, epoch, message)
 }
 
-fn write(version: u8, epoch: u64, message: &impl Serialize) -> Result<Bytes> {
+fn encode_with_version(version: u8, epoch: u64, message: &impl Serialize) -> Result<Bytes> {
     let bytes = postcard::to_extend(&(epoch, message), vec![version]);
     Ok(bytes.map_err(|error| Error::internal(format!("could not encode message: {error}")))?.into())
 }
@@ -220,14 +220,14 @@ mod tests {
     /// that are not upgraded yet must decode them.
     #[test]
     fn message_encoding_is_stable() -> Result<()> {
-        let (site, table, incarnation) = (SiteId(3), RelationId(300), Incarnation { node: NodeId(2), run: 5 });
+        let (site, table, incarnation) = (SiteId(3), RelationId(300), Incarnation { node: NodeId(2), number: 5 });
         let participants = || vec![ParticipantId(1), ParticipantId(200)];
         let (text, max_age) = ("atoll_1".to_owned(), Duration::from_millis(7));
         let advisory = AdvisoryLock { key: AdvisoryKey::Two(-1, 300), shared: true, session: 4, number: 5 };
         let messages = [
             encode_request(9, &NodeRequest::Catalog { stored: vec![1, 2], dropped: vec![(site, FragmentId(4))] }),
             encode_request(9, &NodeRequest::Purged(vec![(site, FragmentId(4))])),
-            encode_request(9, &NodeRequest::Overdue(participants())),
+            encode_request(9, &NodeRequest::UnappliedCommits(participants())),
             encode_request(
                 9,
                 &NodeRequest::CheckConsistency { others: participants(), new: ParticipantId(3), max_age },
@@ -258,11 +258,11 @@ mod tests {
             encode(9, &MemberMessage::Heartbeat(8)),
             encode(9, &MemberMessage::AckView(8)),
             encode(9, &MemberMessage::Leave),
-            encode(9, &LeaderMessage::Admitted(incarnation)),
-            encode(9, &LeaderMessage::View(8, vec![incarnation])),
-            encode(9, &LeaderMessage::Lock(LockNotification::Granted(Resource::Catalog, Mode::Exclusive, 8))),
-            encode(9, &LeaderMessage::Lock(LockNotification::Recalled(Resource::Catalog, None))),
-            encode(9, &LeaderMessage::Lease(8, max_age)),
+            encode(9, &CoordinatorMessage::Admitted(incarnation)),
+            encode(9, &CoordinatorMessage::View(8, vec![incarnation])),
+            encode(9, &CoordinatorMessage::Lock(LockNotification::Granted(Resource::Catalog, Mode::Exclusive, 8))),
+            encode(9, &CoordinatorMessage::Lock(LockNotification::Recalled(Resource::Catalog, None))),
+            encode(9, &CoordinatorMessage::Lease(8, max_age)),
             encode(9, &ReadInstruction::Open),
             encode(9, &ReadInstruction::Use),
             encode_request(9, &NodeRequest::Loads(Some(vec![table]))),

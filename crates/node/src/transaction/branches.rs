@@ -20,22 +20,22 @@ pub(super) type BranchList = Vec<(ParticipantId, Arc<dyn Branch>)>;
 /// The open branches of a transaction.
 #[derive(Default)]
 pub(super) struct BranchSet {
-    state: Mutex<State>,
+    state: Mutex<BranchSetState>,
     /// The admission permit, once the transaction uses an external database.
-    admitted: tokio::sync::Mutex<Option<AdmissionPermit>>,
+    permit: tokio::sync::Mutex<Option<AdmissionPermit>>,
     /// True if the transaction consists of one read-only statement.
-    reads_once: AtomicBool,
+    is_single_read: AtomicBool,
     /// True if the transaction reads from group leaders even though its options request follower reads.
-    has_left_followers: AtomicBool,
+    requires_leader_reads: AtomicBool,
 }
 
 #[derive(Default)]
-struct State {
+struct BranchSetState {
     branches: BranchList,
     /// For each savepoint of the transaction, the savepoints of its branches.
     savepoints: Vec<Vec<(ParticipantId, u64)>>,
     /// A site that failed in a way that allows the transaction to be retried.
-    lost: Option<SiteId>,
+    failed_site: Option<SiteId>,
     finished: bool,
 }
 
@@ -53,11 +53,11 @@ impl BranchSet {
     }
 
     pub(super) fn failed_site(&self) -> Option<SiteId> {
-        self.state.lock().lost
+        self.state.lock().failed_site
     }
 
     pub(super) fn set_single_read(&self) {
-        self.reads_once.store(true, Ordering::Relaxed);
+        self.is_single_read.store(true, Ordering::Relaxed);
     }
 
     /// Makes every branch take a new snapshot.
@@ -67,17 +67,18 @@ impl BranchSet {
 
     pub(super) fn savepoint(&self) {
         let mut state = self.state.lock();
-        let marks = state.branches.iter().map(|(participant, branch)| (*participant, branch.savepoint())).collect();
-        state.savepoints.push(marks);
+        let branch_savepoints =
+            state.branches.iter().map(|(participant, branch)| (*participant, branch.savepoint())).collect();
+        state.savepoints.push(branch_savepoints);
     }
 
     pub(super) fn rollback_to(&self, savepoint: usize) {
         let mut state = self.state.lock();
         state.savepoints.truncate(savepoint + 1);
-        let Some(marks) = state.savepoints.get(savepoint) else { return };
+        let Some(branch_savepoints) = state.savepoints.get(savepoint) else { return };
         for (participant, branch) in &state.branches {
-            if let Some((_, mark)) = marks.iter().find(|(marked, _)| marked == participant) {
-                branch.rollback_to(*mark);
+            if let Some((_, branch_savepoint)) = branch_savepoints.iter().find(|(other, _)| other == participant) {
+                branch.rollback_to(*branch_savepoint);
             }
         }
     }
@@ -94,8 +95,8 @@ impl BranchSet {
 
     pub(super) fn release_admission(&self) {
         // A task that is still waiting for a permit will find that the transaction has ended.
-        if let Ok(mut admitted) = self.admitted.try_lock() {
-            *admitted = None;
+        if let Ok(mut permit) = self.permit.try_lock() {
+            *permit = None;
         }
     }
 }
@@ -115,13 +116,13 @@ impl Branches<'_> {
     /// clients.
     pub(crate) async fn branch_at(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
         let participant = self.node.sites.participant(site)?;
-        if let Some(branch) = self.open_branch(participant)? {
+        if let Some(branch) = self.existing_branch(participant)? {
             return Ok(branch);
         }
         let coordinator = &self.node.coordinator;
         if !coordinator.has_single_participant() {
             // Record the start time first, so that a node failure in the meantime is detected.
-            self.snapshot_state.view.lock().begin(|| coordinator.ledger_time());
+            self.snapshot_state.snapshot_set.lock().begin(|| coordinator.ledger_time());
             self.detect_site_failure(site, coordinator.wait_for_acknowledged_commits(participant).await)?;
         }
         self.branch_without_waiting(site).await
@@ -136,7 +137,7 @@ impl Branches<'_> {
     async fn open_branch_at(&self, site: SiteId) -> Result<Arc<dyn Branch>> {
         let open = self.node.sites.get(site)?;
         let participant = open.site.participant();
-        if let Some(branch) = self.open_branch(participant)? {
+        if let Some(branch) = self.existing_branch(participant)? {
             return Ok(branch);
         }
         if let Some(capacity) = open.site.capacity()
@@ -154,9 +155,9 @@ impl Branches<'_> {
             return Ok(first.clone());
         }
         if !state.savepoints.is_empty() {
-            let mark = branch.savepoint();
+            let branch_savepoint = branch.savepoint();
             for savepoint in &mut state.savepoints {
-                savepoint.push((participant, mark));
+                savepoint.push((participant, branch_savepoint));
             }
         }
         state.branches.push((participant, branch.clone()));
@@ -166,10 +167,10 @@ impl Branches<'_> {
     /// Acquires an admission permit unless the transaction already has one. `may_block_others` forces the short wait
     /// even if it holds no locks or branches.
     pub(super) async fn admit(&self, timeout: Duration, may_block_others: bool) -> Result<()> {
-        let mut admitted = self.branch_set.admitted.lock().await;
-        if admitted.is_none() {
+        let mut permit = self.branch_set.permit.lock().await;
+        if permit.is_none() {
             let may_block_others = may_block_others || !self.lock_set.is_empty() || !self.branch_set.is_empty();
-            *admitted = Some(self.node.admission.acquire(timeout, may_block_others).await?);
+            *permit = Some(self.node.admission.acquire(timeout, may_block_others).await?);
         }
         Ok(())
     }
@@ -191,13 +192,14 @@ impl Branches<'_> {
     /// Returns true if the transaction is a single statement that reads from one participant and waits for nothing
     /// else.
     fn is_single_site_read(&self) -> bool {
-        let nothing_before = || self.branch_set.is_empty() && self.snapshot_state.view.lock().has_single_participant();
-        self.branch_set.reads_once.load(Ordering::Relaxed)
+        let is_first_access =
+            || self.branch_set.is_empty() && self.snapshot_state.snapshot_set.lock().has_single_participant();
+        self.branch_set.is_single_read.load(Ordering::Relaxed)
             && self.node.coordinator.needs_consistent_reads(self.options)
-            && nothing_before()
+            && is_first_access()
     }
 
-    pub(super) fn open_branch(&self, participant: ParticipantId) -> Result<Option<Arc<dyn Branch>>> {
+    pub(super) fn existing_branch(&self, participant: ParticipantId) -> Result<Option<Arc<dyn Branch>>> {
         let state = self.branch_set.state.lock();
         if state.finished {
             return Err(transaction_ended_error());
@@ -207,17 +209,17 @@ impl Branches<'_> {
 
     /// Waits until all commits that were acknowledged to clients are visible at `participant`.
     pub(super) async fn wait_for_acknowledged_commits(&self, participant: ParticipantId) -> Result<()> {
-        let cleared = self.node.coordinator.wait_for_acknowledged_commits(participant).await;
+        let result = self.node.coordinator.wait_for_acknowledged_commits(participant).await;
         match self.site_of(participant) {
-            Ok(site) => self.detect_site_failure(site, cleared),
-            Err(_) => cleared,
+            Ok(site) => self.detect_site_failure(site, result),
+            Err(_) => result,
         }
     }
 
     /// Discards a branch that has only taken a snapshot.
     pub(super) fn discard_branch(&self, participant: ParticipantId) {
         let mut state = self.branch_set.state.lock();
-        let State { branches, savepoints, .. } = &mut *state;
+        let BranchSetState { branches, savepoints, .. } = &mut *state;
         branches.retain(|(p, _)| *p != participant);
         for savepoint in savepoints {
             savepoint.retain(|(p, _)| *p != participant);
@@ -234,13 +236,13 @@ impl Branches<'_> {
     fn reads_at_followers(&self) -> bool {
         let BranchOptions { isolation, read_only, read_consistency, .. } = *self.options;
         let only_reads = || match isolation {
-            Isolation::ReadCommitted => self.branch_set.reads_once.load(Ordering::Relaxed),
+            Isolation::ReadCommitted => self.branch_set.is_single_read.load(Ordering::Relaxed),
             Isolation::RepeatableRead => read_only,
             Isolation::Serializable => false,
         };
         read_consistency == ReadConsistency::Follower
             && only_reads()
-            && !self.branch_set.has_left_followers.load(Ordering::Relaxed)
+            && !self.branch_set.requires_leader_reads.load(Ordering::Relaxed)
     }
 
     /// Returns the options for a branch on `site`.
@@ -254,11 +256,11 @@ impl Branches<'_> {
     }
 
     /// Switches to reading from leaders, and closes the branches on followers.
-    pub(super) fn leave_followers(&self) {
+    pub(super) fn switch_to_leader_reads(&self) {
         if !self.reads_at_followers() {
             return;
         }
-        self.branch_set.has_left_followers.store(true, Ordering::Relaxed);
+        self.branch_set.requires_leader_reads.store(true, Ordering::Relaxed);
         for (participant, branch) in self.branch_set.all() {
             let is_group =
                 self.node.sites.of_participant(participant).is_some_and(|site| site.engine() == SiteEngine::Quorum);
@@ -275,12 +277,12 @@ impl Branches<'_> {
         let definitions = self.catalog.definitions();
         if error.kind() == ErrorKind::SerializationFailure && definitions.is_group(site) {
             // The group may have lost its leader, in which case a retry on the next one can succeed.
-            self.branch_set.state.lock().lost = Some(site);
+            self.branch_set.state.lock().failed_site = Some(site);
         }
         if error.kind() != ErrorKind::SiteUnavailable || !definitions.can_mark_site_stale(site, false) {
             return Err(error);
         }
-        self.branch_set.state.lock().lost = Some(site);
+        self.branch_set.state.lock().failed_site = Some(site);
         self.node.serving.report_down(site);
         let name = definitions.sites.get(&site).map_or("?", |s| s.name.as_str());
         Err(Error::new(

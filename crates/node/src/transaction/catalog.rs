@@ -5,7 +5,7 @@
 use super::locks::LockSet;
 use super::pending_catalog::CatalogOverlay;
 use crate::context::NodeContext;
-use crate::indexed_catalog::{Definitions, Dependents};
+use crate::indexed_catalog::{Dependents, IndexedCatalog};
 use crate::route::{self, Route};
 use atoll_model::{Error, ErrorKind, Result, SiteId, Table};
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// The catalog that a transaction sees.
 #[derive(Clone)]
 pub(super) struct CatalogState {
-    pub(super) definitions: Arc<Definitions>,
+    pub(super) definitions: Arc<IndexedCatalog>,
     /// Uncommitted catalog changes. Set once the transaction holds the catalog lock.
     pub(super) ddl: Option<CatalogOverlay>,
 }
@@ -22,12 +22,15 @@ pub(super) struct CatalogState {
 impl CatalogState {
     /// Undoes the catalog changes made since `savepoint`. Like every lock, the catalog lock stays held.
     pub(super) fn rollback_to(&mut self, savepoint: &CatalogState, node: &NodeContext) {
-        let undone = self.ddl.take();
-        if let Some(undone) = &undone {
-            undone.forget_created_since(savepoint.ddl.as_ref(), node);
+        let rolled_back = self.ddl.take();
+        if let Some(rolled_back) = &rolled_back {
+            rolled_back.unregister_sequences_created_since(savepoint.ddl.as_ref(), node);
             self.definitions = savepoint.definitions.clone();
         }
-        self.ddl = savepoint.ddl.clone().or_else(|| undone.map(|undone| undone.without_changes(&self.definitions)));
+        self.ddl = savepoint
+            .ddl
+            .clone()
+            .or_else(|| rolled_back.map(|rolled_back| rolled_back.without_changes(&self.definitions)));
     }
 }
 
@@ -39,7 +42,7 @@ pub(super) struct CatalogView<'a> {
 }
 
 impl CatalogView<'_> {
-    pub(super) fn definitions(&self) -> Arc<Definitions> {
+    pub(super) fn definitions(&self) -> Arc<IndexedCatalog> {
         self.catalog_state.lock().definitions.clone()
     }
 
@@ -52,55 +55,55 @@ impl CatalogView<'_> {
     pub(super) fn check_current(&self, table: &Arc<Table>) -> Result<()> {
         let state = self.catalog_state.lock();
         // Compare the topic too, because its events are also written for each consumer.
-        let is_in = |newest: &Definitions| {
+        let is_current_in = |newest: &IndexedCatalog| {
             newest.tables.get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
                 && newest.topics.get(&table.id) == state.definitions.topics.get(&table.id)
         };
         let current = match &state.ddl {
-            Some(ddl) => is_in(&ddl.current),
-            None => is_in(&self.node.catalog.current.load()),
+            Some(ddl) => is_current_in(&ddl.current),
+            None => is_current_in(&self.node.catalog.current.load()),
         };
         if current { Ok(()) } else { Err(definition_changed_error(table)) }
     }
 
     /// Checks that the child tables have not changed since the statement began. Only the parent rows were locked, so a
     /// concurrent change could have hidden children from the search.
-    pub(super) fn check_children(&self, table: &Table, definitions: &Definitions) -> Result<()> {
+    pub(super) fn check_children(&self, table: &Table, definitions: &IndexedCatalog) -> Result<()> {
         if self.sees_newest_catalog() {
             return Ok(());
         }
         let newest = self.node.catalog.current.load();
-        let (then, now) = (definitions.children(table), newest.children(table));
-        if then != now {
+        let (previous, current) = (definitions.children(table), newest.children(table));
+        if previous != current {
             return Err(definition_changed_error(table));
         }
-        let tables = then.into_iter().flat_map(Dependents::tables);
+        let tables = previous.into_iter().flat_map(Dependents::tables);
         tables.filter_map(|id| definitions.tables.get(&id)).try_for_each(|child| self.check_current(child))
     }
 
     /// Checks, after a snapshot is taken, that the replica was serving the fragment at that time.
-    pub(super) fn check_serves(&self, table: &Arc<Table>, at: usize, site: SiteId) -> Result<()> {
+    pub(super) fn check_serves(&self, table: &Arc<Table>, fragment_index: usize, site: SiteId) -> Result<()> {
         self.node.role.check_term()?;
-        self.check_replica_complete(table, at, site)?;
+        self.check_replica_complete(table, fragment_index, site)?;
         if self.is_newest_definition(table) {
             return Ok(());
         }
-        self.check_route(table, at, |now| !now.is_lost && now.reads.contains(&site))
+        self.check_route(table, fragment_index, |current| !current.is_lost && current.reads.contains(&site))
     }
 
     /// Checks, after a snapshot is taken, that the replica is complete. A remote replica is checked at commit.
-    fn check_replica_complete(&self, table: &Table, at: usize, site: SiteId) -> Result<()> {
-        let Some(fragment) = table.leaderless().and(table.fragments.get(at)) else { return Ok(()) };
+    fn check_replica_complete(&self, table: &Table, fragment_index: usize, site: SiteId) -> Result<()> {
+        let Some(fragment) = table.leaderless().and(table.fragments.get(fragment_index)) else { return Ok(()) };
         self.node.replicator()?.check_not_void((fragment.id, site))
     }
 
     /// Checks that a fragment's rows are still locked on the same replicas. The caller must hold the table's lock.
-    pub(super) fn check_locks(&self, table: &Arc<Table>, at: usize) -> Result<()> {
+    pub(super) fn check_locks(&self, table: &Arc<Table>, fragment_index: usize) -> Result<()> {
         if self.is_newest_definition(table) {
             return Ok(());
         }
-        let locks = route::of_fragment(table, at)?.locks;
-        self.check_route(table, at, |now| now.locks == locks)
+        let locks = route::of_fragment(table, fragment_index)?.locks;
+        self.check_route(table, fragment_index, |current| current.locks == locks)
     }
 
     /// Checks that no fragment's serving replicas have changed since the transaction began.
@@ -110,9 +113,9 @@ impl CatalogView<'_> {
         }
         let definitions = self.definitions();
         for table in definitions.tables.values() {
-            for at in 0..table.fragments.len() {
-                let reads = route::of_fragment(table, at)?.reads;
-                self.check_route(table, at, |now| now.reads == reads)?;
+            for fragment_index in 0..table.fragments.len() {
+                let reads = route::of_fragment(table, fragment_index)?.reads;
+                self.check_route(table, fragment_index, |current| current.reads == reads)?;
             }
         }
         Ok(())
@@ -127,25 +130,31 @@ impl CatalogView<'_> {
     /// Returns true if `table` is the newest definition. A statement that rereads its rows may have been planned with
     /// an older one than the transaction now sees.
     fn is_newest_definition(&self, table: &Arc<Table>) -> bool {
-        self.node.catalog.current.load().tables.get(&table.id).is_some_and(|now| Arc::ptr_eq(now, table))
+        self.node.catalog.current.load().tables.get(&table.id).is_some_and(|current| Arc::ptr_eq(current, table))
             // The holder of the catalog lock always has the newest catalog.
             || self.holds_catalog_lock()
     }
 
     /// Checks the fragment's current route with `is_valid`. A dropped or truncated fragment can still be read as it
     /// was, but not one that was split or merged.
-    fn check_route(&self, table: &Arc<Table>, at: usize, is_valid: impl Fn(Route<'_>) -> bool) -> Result<()> {
+    fn check_route(
+        &self,
+        table: &Arc<Table>,
+        fragment_index: usize,
+        is_valid: impl Fn(Route<'_>) -> bool,
+    ) -> Result<()> {
         let newest = self.node.catalog.current.load();
-        let Some(now) = newest.tables.get(&table.id) else { return Ok(()) };
-        let id = table.fragments.get(at).map(|f| f.id);
-        let what = match id.and_then(|id| Route::of(now, now.fragment_position(id)?)).map(is_valid) {
+        let Some(current) = newest.tables.get(&table.id) else { return Ok(()) };
+        let id = table.fragments.get(fragment_index).map(|f| f.id);
+        let change = match id.and_then(|id| Route::for_fragment(current, current.fragment_position(id)?)).map(is_valid)
+        {
             Some(false) => format!("replicas of table \"{}\" have moved", table.name),
-            None if now.splitting.generation != table.splitting.generation => {
+            None if current.repartitioning.generation != table.repartitioning.generation => {
                 format!("fragments of table \"{}\" have been split or merged", table.name)
             }
             _ => return Ok(()),
         };
-        let error = Error::new(ErrorKind::SerializationFailure, format!("{what} since the statement began"))
+        let error = Error::new(ErrorKind::SerializationFailure, format!("{change} since the statement began"))
             .hint("Retry the transaction.")
             .table(&table.name);
         // A transaction without table locks has only read.

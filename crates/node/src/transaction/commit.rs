@@ -46,29 +46,29 @@ impl Committer<'_> {
         ddl: Option<CatalogOverlay>,
     ) -> Result<Timestamp> {
         let changes_catalog = ddl.as_ref().is_some_and(CatalogOverlay::has_changes);
-        let wrote = changes_catalog || branches.iter().any(|(_, branch)| branch.has_writes());
-        let lease_check = if wrote { self.node.role.check_term() } else { Ok(()) };
+        let has_writes = changes_catalog || branches.iter().any(|(_, branch)| branch.has_writes());
+        let lease_check = if has_writes { self.node.role.check_term() } else { Ok(()) };
         if let Err(error) = lease_check {
             self.owner.release(ddl);
             return Err(error);
         }
-        let _serving = match self.lock_serving_replicas(wrote).await {
+        let _serving = match self.lock_serving_replicas(has_writes).await {
             Ok(guard) => guard,
             Err(error) => {
                 self.owner.release(ddl);
                 return Err(error);
             }
         };
-        let decides = |branch: &Arc<dyn Branch>| wrote && branch.has_locks();
+        let is_voter = |branch: &Arc<dyn Branch>| has_writes && branch.has_locks();
         let home = self.node.home.site.participant();
-        let mut deciding = branches.iter().filter(|(_, branch)| decides(branch)).map(|(p, _)| *p);
-        let is_one_phase = match (deciding.next(), deciding.next()) {
+        let mut voters = branches.iter().filter(|(_, branch)| is_voter(branch)).map(|(p, _)| *p);
+        let is_one_phase = match (voters.next(), voters.next()) {
             (_, Some(_)) => false,
             (Some(only), None) => !changes_catalog || only == home,
             (None, None) => true,
         };
         if is_one_phase && !changes_catalog {
-            let outcome = commit_one_phase(branches, decides).await;
+            let outcome = commit_one_phase(branches, is_voter).await;
             self.usage.handle_unknown_outcome(&outcome);
             self.owner.release(ddl.filter(|_| outcome.is_err()));
             return outcome;
@@ -86,31 +86,31 @@ impl Committer<'_> {
         let finalizer = Box::new(CommitFinalizer { txn, ddl, dropped });
         if is_one_phase {
             // Use a separate task, so that a committed catalog is published even if the caller is cancelled.
-            let committing = tokio::spawn(async move {
-                let decides = |branch: &Arc<dyn Branch>| branch.has_locks();
-                let outcome = commit_one_phase(branches, decides).await;
+            let task = tokio::spawn(async move {
+                let is_voter = |branch: &Arc<dyn Branch>| branch.has_locks();
+                let outcome = commit_one_phase(branches, is_voter).await;
                 finalizer.txn.usage().handle_unknown_outcome(&outcome);
                 finalizer.on_outcome(outcome.is_ok()).await;
                 outcome
             });
-            return committing.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()));
+            return task.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()));
         }
-        let parts = match self.commit_participants(branches, decides) {
-            Ok(parts) => parts,
+        let commit_branches = match self.commit_participants(branches, is_voter) {
+            Ok(commit_branches) => commit_branches,
             Err(error) => {
                 finalizer.on_outcome(false).await;
                 return Err(error);
             }
         };
-        coordinator::commit(&self.node.coordinator, self.id, parts, finalizer).await
+        coordinator::commit(&self.node.coordinator, self.id, commit_branches, finalizer).await
     }
 
     /// Locks the set of serving replicas for the commit of a serializable writer, and checks that it has not changed.
     ///
     /// Reads are validated on the replicas where they ran. Writers on newly serving replicas would not conflict with
     /// them.
-    async fn lock_serving_replicas(&self, wrote: bool) -> Result<Option<ServingGuard<'_>>> {
-        if !wrote || self.options.isolation != Isolation::Serializable {
+    async fn lock_serving_replicas(&self, has_writes: bool) -> Result<Option<ServingGuard<'_>>> {
+        if !has_writes || self.options.isolation != Isolation::Serializable {
             return Ok(None);
         }
         let guard = self.node.serving.lock_serving_shared(self.options.lock_timeout).await?;
@@ -137,23 +137,23 @@ impl Committer<'_> {
     fn commit_participants(
         &self,
         branches: BranchList,
-        decides: impl Fn(&Arc<dyn Branch>) -> bool,
+        is_voter: impl Fn(&Arc<dyn Branch>) -> bool,
     ) -> Result<BTreeMap<ParticipantId, CommitBranch>> {
         let committed = self.node.catalog.current.load();
-        let mut known = vec![self.node.home.site.participant()];
+        let mut recoverable = vec![self.node.home.site.participant()];
         for id in committed.sites.keys() {
-            known.push(self.node.sites.participant(*id)?);
+            recoverable.push(self.node.sites.participant(*id)?);
         }
-        let mut parts = BTreeMap::new();
+        let mut commit_branches = BTreeMap::new();
         for (p, branch) in branches {
-            let work = if decides(&branch) {
+            let access = if is_voter(&branch) {
                 BranchAccess::Wrote
             } else if self.options.isolation == Isolation::Serializable {
                 BranchAccess::ValidatedRead
             } else {
                 BranchAccess::Read
             };
-            if work == BranchAccess::Wrote && !known.contains(&p) {
+            if access == BranchAccess::Wrote && !recoverable.contains(&p) {
                 // After a crash, recovery would not find a branch prepared on a site that is not in the committed
                 // catalog.
                 return Err(Error::unsupported(
@@ -163,17 +163,17 @@ impl Committer<'_> {
             }
             let site = self.node.coordinator.site(p);
             let site = site.ok_or_else(|| Error::internal(format!("participant {p} has no site")))?;
-            parts.insert(p, CommitBranch { site, branch, work });
+            commit_branches.insert(p, CommitBranch { site, branch, access });
         }
-        Ok(parts)
+        Ok(commit_branches)
     }
 }
 
 /// Commits a transaction in which at most one participant takes part in the commit decision. The read-only branches
 /// commit first, because they can still fail serialization checks.
-async fn commit_one_phase(branches: BranchList, decides: impl Fn(&Arc<dyn Branch>) -> bool) -> Result<Timestamp> {
+async fn commit_one_phase(branches: BranchList, is_voter: impl Fn(&Arc<dyn Branch>) -> bool) -> Result<Timestamp> {
     let mut timestamp = Timestamp(0);
-    let (writers, readers): (BranchList, BranchList) = branches.into_iter().partition(|(_, branch)| decides(branch));
+    let (writers, readers): (BranchList, BranchList) = branches.into_iter().partition(|(_, branch)| is_voter(branch));
     for (_, branch) in readers.into_iter().chain(writers) {
         timestamp = branch.commit().await?;
     }

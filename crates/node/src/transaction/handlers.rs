@@ -20,7 +20,7 @@ use super::schema::replica_sync::ReplicaSync;
 use super::schema::storage::StorageChange;
 use super::snapshots::Snapshots;
 use super::statement::Statements;
-use super::target_fill::TargetFiller;
+use super::target_backfill::TargetFiller;
 use super::usage::Usage;
 use super::write::Writer;
 use super::write::backfill::BackfillWriter;
@@ -31,7 +31,7 @@ impl Txn {
         CatalogView { node: &self.node, catalog_state: &self.catalog_state, lock_set: &self.lock_set }
     }
 
-    pub(super) fn locks(&self) -> Locker<'_> {
+    pub(super) fn locker(&self) -> Locker<'_> {
         Locker {
             node: &self.node,
             id: self.id,
@@ -73,7 +73,7 @@ impl Txn {
             txn: &self.this,
             node: &self.node,
             options: &self.options,
-            choices: &self.choices,
+            choices: &self.replica_choices,
             leaderless_state: &self.leaderless_state,
             catalog: self.catalog_view(),
             branches: self.branches(),
@@ -135,7 +135,7 @@ impl Txn {
             outgoing: &self.outgoing,
             has_events: &self.has_events,
             catalog: self.catalog_view(),
-            locks: self.locks(),
+            locks: self.locker(),
             branches: self.branches(),
             usage: self.usage(),
             leaderless: self.leaderless(),
@@ -144,7 +144,7 @@ impl Txn {
             deferred: self.deferred(),
             constraints: self.constraints(),
             backfill: self.backfill(),
-            targets: self.targets(),
+            targets: self.target_writer(),
         }
     }
 
@@ -152,7 +152,7 @@ impl Txn {
         BackfillWriter { node: &self.node, options: &self.options, branches: self.branches() }
     }
 
-    pub(super) fn targets(&self) -> TargetWriter<'_> {
+    pub(super) fn target_writer(&self) -> TargetWriter<'_> {
         TargetWriter { node: &self.node, branches: self.branches(), backfill: self.backfill() }
     }
 
@@ -162,7 +162,7 @@ impl Txn {
             branches: self.branches(),
             snapshots: self.snapshots(),
             placement: self.placement(),
-            targets: self.targets(),
+            targets: self.target_writer(),
         }
     }
 
@@ -172,7 +172,7 @@ impl Txn {
             options: &self.options,
             catalog_state: &self.catalog_state,
             parent_cache: &self.parent_cache,
-            locks: self.locks(),
+            locks: self.locker(),
             storage: self.storage(),
             adoption: self.adoption(),
             groups: self.groups(),
@@ -193,7 +193,7 @@ impl Txn {
     }
 
     pub(crate) fn replica_sync(&self) -> ReplicaSync<'_> {
-        ReplicaSync { node: &self.node, locks: self.locks() }
+        ReplicaSync { node: &self.node, locks: self.locker() }
     }
 
     pub(super) fn statements(&self) -> Statements<'_> {
@@ -203,7 +203,7 @@ impl Txn {
             catalog_state: &self.catalog_state,
             branch_set: &self.branch_set,
             snapshot_state: &self.snapshot_state,
-            choices: &self.choices,
+            choices: &self.replica_choices,
             leaderless_state: &self.leaderless_state,
             branches: self.branches(),
             usage: self.usage(),

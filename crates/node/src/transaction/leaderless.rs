@@ -22,8 +22,8 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(super) struct LeaderlessState {
     session: Option<Arc<SessionClock>>,
-    request: Option<String>,
-    used: BTreeMap<FragmentId, UsedReplica>,
+    request_id: Option<String>,
+    used_replicas: BTreeMap<FragmentId, UsedReplica>,
     /// Chosen replicas that have not caught up yet.
     pending_catch_up: Vec<LeaderlessReplicaId>,
     /// True if something was read from the current snapshots, which are per statement or per transaction.
@@ -42,17 +42,17 @@ struct UsedReplica {
 }
 
 impl LeaderlessState {
-    pub(super) fn attach_session(&mut self, session: &Arc<SessionClock>, request: Option<&str>) {
+    pub(super) fn attach_session(&mut self, session: &Arc<SessionClock>, request_id: Option<&str>) {
         self.session.get_or_insert_with(|| session.clone());
-        if self.request.as_deref() != request {
-            self.request = request.map(str::to_owned);
+        if self.request_id.as_deref() != request_id {
+            self.request_id = request_id.map(str::to_owned);
         }
     }
 
     /// Resets the state for a statement that takes its own snapshots.
     pub(super) fn begin_statement(&mut self) {
         self.has_read = false;
-        self.used.values_mut().filter(|used| !used.is_locked).for_each(|used| used.is_current = false);
+        self.used_replicas.values_mut().filter(|used| !used.is_locked).for_each(|used| used.is_current = false);
     }
 
     /// Returns true, and records a read, if no replica needs to catch up first.
@@ -74,19 +74,23 @@ pub(super) struct LeaderlessAccess<'a> {
 
 impl LeaderlessAccess<'_> {
     /// Returns the replica of a leaderless fragment that the transaction uses, choosing one if necessary.
-    pub(super) fn working_site(&self, table: &Table, at: usize) -> Option<SiteId> {
-        let fragment = table.leaderless().and(table.fragments.get(at))?;
+    pub(super) fn chosen_site(&self, table: &Table, fragment_index: usize) -> Option<SiteId> {
+        let fragment = table.leaderless().and(table.fragments.get(fragment_index))?;
         let mut state = self.leaderless_state.lock();
-        let LeaderlessState { session, used, pending_catch_up: pending, .. } = &mut *state;
-        let known = used.get(&fragment.id).copied().filter(|used| fragment.replicas.contains(&used.site));
-        let mut chosen = match known {
-            Some(used) => used,
+        let LeaderlessState { session, used_replicas, pending_catch_up: pending, .. } = &mut *state;
+        let existing = used_replicas
+            .get(&fragment.id)
+            .copied()
+            .filter(|used_replicas| fragment.replicas.contains(&used_replicas.site));
+        let mut chosen = match existing {
+            Some(used_replicas) => used_replicas,
             None => {
                 let usable =
                     self.node.replicator().map(|replicator| replicator.usable_replicas(fragment)).unwrap_or_default();
-                let last = session.as_ref().and_then(|session| session.observed(fragment.id).at);
-                let site =
-                    last.filter(|site| usable.contains(site)).or_else(|| self.node.sites.balance_read(table, &usable));
+                let last_site = session.as_ref().and_then(|session| session.observed(fragment.id).covering_site);
+                let site = last_site
+                    .filter(|site| usable.contains(site))
+                    .or_else(|| self.node.sites.balance_read(table, &usable));
                 let site = site.or(fragment.replicas.first().copied())?;
                 UsedReplica { site, is_current: false, is_locked: false, is_written: false }
             }
@@ -94,32 +98,32 @@ impl LeaderlessAccess<'_> {
         if !std::mem::replace(&mut chosen.is_current, true) {
             pending.push((fragment.id, chosen.site));
         }
-        used.insert(fragment.id, chosen);
+        used_replicas.insert(fragment.id, chosen);
         Some(chosen.site)
     }
 
     /// Returns the fragment's route. For a leaderless table, the route is restricted to the one replica in use, after
     /// that replica has caught up.
-    pub(super) async fn working_route<'a>(&self, table: &'a Table, at: usize) -> Result<Route<'a>> {
-        let route = route::of_fragment(table, at)?;
-        let Some(site) = self.working_site(table, at) else { return Ok(route) };
+    pub(super) async fn route_for_locking<'a>(&self, table: &'a Table, fragment_index: usize) -> Result<Route<'a>> {
+        let route = route::of_fragment(table, fragment_index)?;
+        let Some(site) = self.chosen_site(table, fragment_index) else { return Ok(route) };
         self.catch_up(false).await?;
-        if let Some(used) = self.leaderless_state.lock().used.get_mut(&table.fragments[at].id) {
+        if let Some(used) = self.leaderless_state.lock().used_replicas.get_mut(&table.fragments[fragment_index].id) {
             used.is_locked = true;
         }
-        Ok(route.at(site))
+        Ok(route.restrict_to(site))
     }
 
     /// Makes the chosen replicas catch up. `is_snapshot_read` is true if the snapshots must include the merged changes.
     /// Locking reads see the latest rows anyway.
-    pub(super) async fn catch_up(&self, reads: bool) -> Result<()> {
+    pub(super) async fn catch_up(&self, is_snapshot_read: bool) -> Result<()> {
         if self.leaderless_state.lock().may_read() {
             return Ok(());
         }
-        Box::pin(self.catch_up_pending(reads)).await
+        Box::pin(self.catch_up_pending(is_snapshot_read)).await
     }
 
-    async fn catch_up_pending(&self, reads: bool) -> Result<()> {
+    async fn catch_up_pending(&self, is_snapshot_read: bool) -> Result<()> {
         if self.options.isolation == Isolation::Serializable {
             return Err(Error::unsupported("SERIALIZABLE is not supported with leaderless tables")
                 .detail("Other replicas accept writes that this transaction cannot detect.")
@@ -135,16 +139,16 @@ impl LeaderlessAccess<'_> {
                 (state.pending_catch_up.clone(), state.session.clone(), state.has_read)
             };
             let catch_up = |replica_id: &LeaderlessReplicaId| {
-                let seen = session
+                let observed = session
                     .as_ref()
                     .map(|session| session.observed(replica_id.0))
-                    .filter(|seen| seen.at != Some(replica_id.1));
-                replicator.catch_up(*replica_id, seen.map(|seen| seen.clock).unwrap_or_default())
+                    .filter(|observed| observed.covering_site != Some(replica_id.1));
+                replicator.catch_up(*replica_id, observed.map(|observed| observed.clock).unwrap_or_default())
             };
-            let standings = try_join_all(pending.iter().map(catch_up)).await?;
-            for (replica_id, standing) in pending.iter().zip(standings) {
-                standing.map_or(Ok(()), |standing| {
-                    self.ensure_snapshot_includes_merge(replica_id.1, standing.merged_at, has_read, reads)
+            let progress_by_replica = try_join_all(pending.iter().map(catch_up)).await?;
+            for (replica_id, progress) in pending.iter().zip(progress_by_replica) {
+                progress.map_or(Ok(()), |progress| {
+                    self.ensure_snapshot_includes_merge(replica_id.1, progress.merged_at, has_read, is_snapshot_read)
                 })?;
             }
             self.leaderless_state.lock().pending_catch_up.retain(|replica_id| !pending.contains(replica_id));
@@ -152,12 +156,18 @@ impl LeaderlessAccess<'_> {
     }
 
     /// Ensures that the snapshot on a site includes the changes merged there up to `merged_at`.
-    fn ensure_snapshot_includes_merge(&self, site: SiteId, merged_at: u64, has_read: bool, reads: bool) -> Result<()> {
-        let Some(branch) = self.branches.open_branch(self.node.sites.participant(site)?)? else { return Ok(()) };
+    fn ensure_snapshot_includes_merge(
+        &self,
+        site: SiteId,
+        merged_at: u64,
+        has_read: bool,
+        is_snapshot_read: bool,
+    ) -> Result<()> {
+        let Some(branch) = self.branches.existing_branch(self.node.sites.participant(site)?)? else { return Ok(()) };
         let per_statement = self.options.isolation == Isolation::ReadCommitted;
         if per_statement && !has_read {
             branch.begin_statement();
-        } else if branch.snapshot().0 <= merged_at && (reads || !per_statement) {
+        } else if branch.snapshot().0 <= merged_at && (is_snapshot_read || !per_statement) {
             let message = "could not serialize access: a replica of a leaderless table has caught up since the snapshot was taken";
             return Err(
                 Error::new(ErrorKind::SerializationFailure, message).hint("The transaction might succeed if retried.")
@@ -171,15 +181,15 @@ impl LeaderlessAccess<'_> {
     pub(super) fn discard_pending_catch_up(&self) {
         let mut state = self.leaderless_state.lock();
         for (fragment, _) in std::mem::take(&mut state.pending_catch_up) {
-            if state.used.get(&fragment).is_some_and(|used| !used.is_locked) {
-                state.used.remove(&fragment);
+            if state.used_replicas.get(&fragment).is_some_and(|used| !used.is_locked) {
+                state.used_replicas.remove(&fragment);
             }
         }
     }
 
     /// Rejects a write with a request ID to a table that does not record them, because a retry would be applied twice.
     pub(super) fn check_supports_request_id(&self, table: &Table) -> Result<()> {
-        if table.leaderless().is_some() || self.leaderless_state.lock().request.is_none() {
+        if table.leaderless().is_some() || self.leaderless_state.lock().request_id.is_none() {
             return Ok(());
         }
         Err(Error::unsupported(format!("table \"{}\" is not leaderless and does not support request IDs", table.name))
@@ -189,33 +199,43 @@ impl LeaderlessAccess<'_> {
     }
 
     /// Applies changes to the replica that the transaction uses.
-    pub(super) async fn apply_leaderless(&self, table: &Arc<Table>, at: usize, changes: Vec<RowChange>) -> Result<()> {
-        let site = self.working_route(table, at).await?.writes.first().copied();
-        let replica = route::replica(table, at, site.ok_or_else(|| Error::internal("fragment has no replica"))?)?;
+    pub(super) async fn apply_leaderless(
+        &self,
+        table: &Arc<Table>,
+        fragment_index: usize,
+        changes: Vec<RowChange>,
+    ) -> Result<()> {
+        let site = self.route_for_locking(table, fragment_index).await?.writes.first().copied();
+        let replica =
+            route::replica(table, fragment_index, site.ok_or_else(|| Error::internal("fragment has no replica"))?)?;
         let (replicator, replica_id) = (self.node.replicator()?, (replica.fragment, replica.site));
-        let (is_first, request) = {
+        let (is_first, request_id) = {
             let state = self.leaderless_state.lock();
-            let used = state.used.get(&replica.fragment);
-            (used.is_none_or(|used| !used.is_written), state.request.clone())
+            let used = state.used_replicas.get(&replica.fragment);
+            (used.is_none_or(|used| !used.is_written), state.request_id.clone())
         };
         if is_first {
             replicator.check_clock(replica.site).await?;
             replicator.check_write_quorum(replica_id)?;
-            self.leaderless_state.lock().used.entry(replica.fragment).and_modify(|used| used.is_written = true);
+            self.leaderless_state
+                .lock()
+                .used_replicas
+                .entry(replica.fragment)
+                .and_modify(|used| used.is_written = true);
         }
         self.usage.record_access(replica.fragment, replica.site, true);
         self.node.sites.get(replica.site)?.write_metrics.count(&changes);
         let branch = self.branches.branch_at(replica.site).await?;
-        let Some(request) = request else { return branch.apply(&replica, changes).await };
-        let outcome = branch.apply_once(&replica, changes, &request).await;
+        let Some(request_id) = request_id else { return branch.apply(&replica, changes).await };
+        let outcome = branch.apply_once(&replica, changes, &request_id).await;
         if outcome.as_ref().is_err_and(|error| error.constraint_name() == Some(REQUEST_CONSTRAINT)) {
             // The client treats the duplicate-request error as the acknowledgement that it missed, so the error must
             // give the same quorum guarantee.
             let clock = replicator.fetch_progress(replica_id).await?.clock;
-            let achieved = replicator.wait_for_write_quorum(replica_id, clock.clone()).await?;
+            let ack_count = replicator.wait_for_write_quorum(replica_id, clock.clone()).await?;
             if let Some(session) = &self.leaderless_state.lock().session {
                 session.observe(replica_id.0, &clock, Some(replica_id.1));
-                session.set_ack_count(Some(achieved));
+                session.set_ack_count(Some(ack_count));
             }
         }
         outcome
@@ -224,7 +244,7 @@ impl LeaderlessAccess<'_> {
     /// Checks before the commit that enough replicas are reachable for each write quorum.
     pub(super) fn check_write_quorums(&self) -> Result<()> {
         let state = self.leaderless_state.lock();
-        let mut written = state.used.iter().filter(|(_, used)| used.is_written);
+        let mut written = state.used_replicas.iter().filter(|(_, used)| used.is_written);
         written.try_for_each(|(fragment, used)| self.node.replicator()?.check_write_quorum((*fragment, used.site)))
     }
 
@@ -234,45 +254,46 @@ impl LeaderlessAccess<'_> {
         let state = self.leaderless_state.lock();
         let (Some(replicator), Some(session)) = (&self.node.replicator, &state.session) else { return };
         for (fragment, used) in state
-            .used
+            .used_replicas
             .iter()
             .filter(|(fragment, _)| !state.pending_catch_up.iter().any(|pending| pending.0 == **fragment))
         {
-            let horizon = replicator.last_known_progress((*fragment, used.site)).map(|standing| standing.horizon);
+            let horizon = replicator.last_known_progress((*fragment, used.site)).map(|progress| progress.horizon);
             session.observe(*fragment, &horizon.unwrap_or_default(), Some(used.site));
         }
     }
 
     /// Waits for the write quorums after the commit, and updates the session's clock.
-    pub(super) async fn acknowledge(&self, wrote: bool) -> Result<()> {
-        let (used, session) = {
+    pub(super) async fn await_write_quorums(&self, has_writes: bool) -> Result<()> {
+        let (used_replicas, session) = {
             let mut state = self.leaderless_state.lock();
-            let LeaderlessState { used, pending_catch_up: pending, .. } = &mut *state;
-            used.retain(|fragment, _| !pending.iter().any(|pending| pending.0 == *fragment));
-            (std::mem::take(used), state.session.clone())
+            let LeaderlessState { used_replicas, pending_catch_up: pending, .. } = &mut *state;
+            used_replicas.retain(|fragment, _| !pending.iter().any(|pending| pending.0 == *fragment));
+            (std::mem::take(used_replicas), state.session.clone())
         };
-        let mut achieved = Ok(None);
-        if !used.is_empty() {
-            let each =
-                used.iter().map(|(fragment, used)| self.acknowledge_at(*fragment, *used, wrote, session.as_deref()));
-            let all = Box::pin(join_all(each)).await.into_iter().collect::<Result<Vec<_>>>();
-            achieved = all.map(|all| all.into_iter().flatten().min());
+        let mut ack_count = Ok(None);
+        if !used_replicas.is_empty() {
+            let waits = used_replicas.iter().map(|(fragment, used_replicas)| {
+                self.await_write_quorum(*fragment, *used_replicas, has_writes, session.as_deref())
+            });
+            let all = Box::pin(join_all(waits)).await.into_iter().collect::<Result<Vec<_>>>();
+            ack_count = all.map(|all| all.into_iter().flatten().min());
         }
-        if let Some(session) = session.filter(|_| wrote) {
-            session.set_ack_count(achieved.clone().unwrap_or_default());
+        if let Some(session) = session.filter(|_| has_writes) {
+            session.set_ack_count(ack_count.clone().unwrap_or_default());
         }
-        achieved.map(drop)
+        ack_count.map(drop)
     }
 
-    async fn acknowledge_at(
+    async fn await_write_quorum(
         &self,
         fragment: FragmentId,
         used: UsedReplica,
-        wrote: bool,
+        has_writes: bool,
         session: Option<&SessionClock>,
     ) -> Result<Option<AckCount>> {
         let (replicator, replica_id) = (self.node.replicator()?, (fragment, used.site));
-        let is_written = used.is_written && wrote;
+        let is_written = used.is_written && has_writes;
         if !replicator.has_fragment(fragment) || (!is_written && session.is_none()) {
             return Ok(None);
         }
@@ -283,14 +304,15 @@ impl LeaderlessAccess<'_> {
             }
             replicator.fetch_progress(replica_id).await
         };
-        let standing = fetch.await.map_err(|error| if wrote { unconfirmed_commit_error(&error) } else { error })?;
-        session.inspect(|session| session.observe(fragment, &standing.horizon, Some(used.site)));
+        let progress =
+            fetch.await.map_err(|error| if has_writes { unconfirmed_commit_error(&error) } else { error })?;
+        session.inspect(|session| session.observe(fragment, &progress.horizon, Some(used.site)));
         if !is_written {
             return Ok(None);
         }
         replicator.notify_local_write();
         replicator
-            .wait_for_write_quorum(replica_id, Clock::from_iter([(used.site, standing.clock.get(used.site))]))
+            .wait_for_write_quorum(replica_id, Clock::from_iter([(used.site, progress.clock.get(used.site))]))
             .await
             .map(Some)
     }
@@ -309,11 +331,11 @@ fn unconfirmed_commit_error(cause: &Error) -> Error {
 /// independently.
 pub(super) fn check_keys_unchanged(table: &Table, changes: &[RowChange]) -> Result<()> {
     let key = if table.leaderless().is_some() { table.key_positions() } else { return Ok(()) };
-    let moves = |change: &RowChange| match change {
-        RowChange::Update { old, new } => key.iter().any(|at| !old[*at].matches(&new[*at])),
+    let changes_key = |change: &RowChange| match change {
+        RowChange::Update { old, new } => key.iter().any(|position| !old[*position].matches(&new[*position])),
         RowChange::Insert(_) | RowChange::Delete(_) => false,
     };
-    if !changes.iter().any(moves) {
+    if !changes.iter().any(changes_key) {
         return Ok(());
     }
     Err(Error::unsupported(format!("UPDATE of the key of leaderless table \"{}\" is not supported", table.name))

@@ -20,28 +20,28 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(super) struct LockSet {
     /// Table locks on this node.
-    held: Mutex<Vec<TableLockGuard>>,
+    table_locks: Mutex<Vec<TableLockGuard>>,
     /// The cluster-wide locks that correspond to the table locks.
-    shared: Mutex<Vec<term::ClusterLockGuard>>,
+    cluster_locks: Mutex<Vec<term::ClusterLockGuard>>,
     /// The cluster-wide lock that the transaction is waiting for.
-    wants: Mutex<Option<term::ClusterLock>>,
+    awaited: Mutex<Option<term::ClusterLock>>,
 }
 
 impl LockSet {
     /// Returns true if no table is locked.
     pub(super) fn is_empty(&self) -> bool {
-        self.held.lock().is_empty()
+        self.table_locks.lock().is_empty()
     }
 
     /// Returns the cluster-wide table locks that are held, and the lock that is awaited.
     pub(super) fn cluster_locks(&self) -> (Vec<term::ClusterLock>, Option<term::ClusterLock>) {
-        let held = self.shared.lock().iter().map(term::ClusterLockGuard::lock).collect();
-        (held, *self.wants.lock())
+        let held = self.cluster_locks.lock().iter().map(term::ClusterLockGuard::lock).collect();
+        (held, *self.awaited.lock())
     }
 
     pub(super) fn release(&self) {
-        self.held.lock().clear();
-        self.shared.lock().clear();
+        self.table_locks.lock().clear();
+        self.cluster_locks.lock().clear();
     }
 }
 
@@ -58,20 +58,21 @@ pub(super) struct Locker<'a> {
 impl Locker<'_> {
     /// Acquires the catalog lock until the transaction ends.
     pub(super) async fn lock_catalog(&self) -> Result<()> {
-        self.ddl().await.map(|_| ())
+        self.catalog_overlay().await.map(|_| ())
     }
 
     /// Returns the transaction's catalog overlay. If there is none yet, acquires the catalog lock and creates one.
-    pub(super) async fn ddl(&self) -> Result<CatalogOverlay> {
+    pub(super) async fn catalog_overlay(&self) -> Result<CatalogOverlay> {
         if let Some(ddl) = self.catalog_state.lock().ddl.clone() {
             return Ok(ddl);
         }
         // The change may not involve external databases, so wait only briefly. Idle transactions there must not block
         // DDL.
         self.branches.admit(BYPASS_TIMEOUT, true).await?;
-        let deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
-        let request = TableLockRequest { owner: self.id, timeout: self.options.lock_timeout, deadlocked: &deadlocked };
-        let catalog_lock = self.waiting_for(Resource::Catalog, Mode::Exclusive, self.node.catalog.lock());
+        let is_deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
+        let request =
+            TableLockRequest { owner: self.id, timeout: self.options.lock_timeout, is_deadlocked: &is_deadlocked };
+        let catalog_lock = self.wait_registered(Resource::Catalog, Mode::Exclusive, self.node.catalog.lock());
         let acquire = async { self.node.table_locks.lock_catalog(catalog_lock, &request).await? };
         let lock = self.node.deadlocks().with_deadlock_detection(self.id, acquire).await?;
         let base = self.node.catalog.current.load_full();
@@ -90,21 +91,21 @@ impl Locker<'_> {
 
     /// Acquires a table lock unless it is already held.
     pub(super) async fn acquire_table_lock(&self, table: RelationId, lock: TableLock) -> Result<()> {
-        let held = self.lock_set.held.lock().iter().find(|h| h.table == table).map(|h| h.lock);
+        let held = self.lock_set.table_locks.lock().iter().find(|h| h.table == table).map(|h| h.lock);
         if matches!((held, lock), (Some(TableLock::Exclusive), _) | (Some(TableLock::Write), TableLock::Write)) {
             return Ok(());
         }
         self.branches.admit_for(table).await?;
         let acquire = async {
             self.acquire_cluster_lock(table, lock).await?;
-            let deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
+            let is_deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
             let request =
-                TableLockRequest { owner: self.id, timeout: self.options.lock_timeout, deadlocked: &deadlocked };
+                TableLockRequest { owner: self.id, timeout: self.options.lock_timeout, is_deadlocked: &is_deadlocked };
             if held.is_some() {
-                return self.node.table_locks.upgrade(&self.lock_set.held, table, &request).await;
+                return self.node.table_locks.upgrade(&self.lock_set.table_locks, table, &request).await;
             }
             let lock = self.node.table_locks.lock(table, lock, &request).await?;
-            let mut held = self.lock_set.held.lock();
+            let mut held = self.lock_set.table_locks.lock();
             // Another task of the statement may have acquired the lock in the meantime.
             if !held.iter().any(|h| h.table == table) {
                 held.push(lock);
@@ -123,23 +124,23 @@ impl Locker<'_> {
         };
         let resource = Resource::Table(table);
         let acquire = term.lock(resource, mode, self.options.lock_timeout);
-        let guard = self.waiting_for(resource, mode, acquire).await?;
-        self.lock_set.shared.lock().push(guard);
+        let guard = self.wait_registered(resource, mode, acquire).await?;
+        self.lock_set.cluster_locks.lock().push(guard);
         Ok(())
     }
 
     /// Awaits `acquire`, and meanwhile reports the transaction to the deadlock detector as waiting for a cluster-wide
     /// lock.
-    async fn waiting_for<T>(&self, resource: Resource, mode: Mode, acquire: impl Future<Output = T>) -> T {
+    async fn wait_registered<T>(&self, resource: Resource, mode: Mode, acquire: impl Future<Output = T>) -> T {
         /// Clears the awaited lock on drop.
         struct AwaitedLockGuard<'a>(&'a LockSet);
         impl Drop for AwaitedLockGuard<'_> {
             fn drop(&mut self) {
-                *self.0.wants.lock() = None;
+                *self.0.awaited.lock() = None;
             }
         }
         let _guard = AwaitedLockGuard(self.lock_set);
-        *self.lock_set.wants.lock() = Some((resource, mode));
+        *self.lock_set.awaited.lock() = Some((resource, mode));
         acquire.await
     }
 }

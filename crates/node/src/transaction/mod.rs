@@ -33,7 +33,7 @@ mod row_locks;
 mod schema;
 mod snapshots;
 mod statement;
-mod target_fill;
+mod target_backfill;
 mod usage;
 mod write;
 
@@ -42,7 +42,7 @@ use atoll_ports::cluster::Transaction as _;
 use atoll_ports::site::BranchOptions;
 use branches::{BranchList, BranchSet};
 use catalog::CatalogState;
-use constraints::deferred::Deferred;
+use constraints::deferred::DeferredState;
 use leaderless::LeaderlessState;
 use locks::LockSet;
 use parking_lot::Mutex;
@@ -54,7 +54,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use tokio::time::Instant;
 use usage::UsageLog;
-use write::outgoing::Outgoing;
+use write::event_buffer::BrokerEventBuffer;
 
 /// One transaction. Dropping it rolls it back.
 pub(crate) struct Txn {
@@ -62,19 +62,19 @@ pub(crate) struct Txn {
     node: Arc<NodeContext>,
     id: u64,
     options: BranchOptions,
-    began: Instant,
+    started_at: Instant,
     catalog_state: Mutex<CatalogState>,
     branch_set: BranchSet,
     lock_set: LockSet,
     snapshot_state: SnapshotState,
-    choices: ReplicaChoices,
+    replica_choices: ReplicaChoices,
     usage_log: UsageLog,
     parent_cache: Mutex<LockedParents>,
-    deferred_state: Mutex<Deferred>,
+    deferred_state: Mutex<DeferredState>,
     leaderless_state: Mutex<LeaderlessState>,
     /// Held while replicas of leaderless tables catch up.
     catch_up_lock: tokio::sync::Mutex<()>,
-    outgoing: Mutex<Outgoing>,
+    outgoing: Mutex<BrokerEventBuffer>,
     /// True if the transaction has written events that consumers wait for.
     has_events: AtomicBool,
     savepoints: Mutex<Vec<Savepoint>>,
@@ -96,12 +96,12 @@ impl Txn {
                 node: node.clone(),
                 id,
                 options,
-                began: Instant::now(),
+                started_at: Instant::now(),
                 catalog_state: Mutex::new(CatalogState { definitions: node.catalog.current.load_full(), ddl: None }),
                 branch_set: BranchSet::default(),
                 lock_set: LockSet::default(),
                 snapshot_state: SnapshotState::default(),
-                choices: Mutex::default(),
+                replica_choices: Mutex::default(),
                 usage_log: UsageLog::default(),
                 parent_cache: Mutex::default(),
                 deferred_state: Mutex::default(),
@@ -127,9 +127,9 @@ impl Txn {
 
     /// Releases all locks and permits that other transactions may wait for. `uncommitted` holds the catalog changes
     /// that did not commit.
-    fn release(&self, undone: Option<CatalogOverlay>) {
-        if let Some(ddl) = undone {
-            ddl.forget_created(&self.node);
+    fn release(&self, uncommitted: Option<CatalogOverlay>) {
+        if let Some(ddl) = uncommitted {
+            ddl.unregister_created_sequences(&self.node);
         }
         self.usage().end_changes();
         self.leaderless().update_session_clock();

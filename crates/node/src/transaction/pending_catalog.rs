@@ -5,7 +5,7 @@
 use crate::catalog::CatalogLockGuard;
 use crate::context::NodeContext;
 use crate::groups::log_fragment;
-use crate::indexed_catalog::Definitions;
+use crate::indexed_catalog::IndexedCatalog;
 use crate::persist::{self, CATALOG, PURGES, Purge};
 use crate::publish;
 use atoll_model::{Catalog, Fragment, Result};
@@ -17,15 +17,15 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(super) struct CatalogOverlay {
     /// The committed catalog on which the changes are based.
-    base: Arc<Definitions>,
-    pub(super) current: Arc<Definitions>,
+    base: Arc<IndexedCatalog>,
+    pub(super) current: Arc<IndexedCatalog>,
     /// The catalog lock, shared with the clones in savepoints.
     _lock: Arc<CatalogLockGuard>,
 }
 
 impl CatalogOverlay {
     /// Starts an overlay without changes.
-    pub(super) fn new(base: Arc<Definitions>, lock: CatalogLockGuard) -> Self {
+    pub(super) fn new(base: Arc<IndexedCatalog>, lock: CatalogLockGuard) -> Self {
         CatalogOverlay { current: base.clone(), base, _lock: Arc::new(lock) }
     }
 
@@ -34,7 +34,7 @@ impl CatalogOverlay {
     }
 
     /// Returns an overlay that has no changes but retains the lock.
-    pub(super) fn without_changes(self, definitions: &Arc<Definitions>) -> Self {
+    pub(super) fn without_changes(self, definitions: &Arc<IndexedCatalog>) -> Self {
         CatalogOverlay { current: definitions.clone(), ..self }
     }
 
@@ -75,27 +75,27 @@ impl CatalogOverlay {
     pub(super) async fn publish(&self, node: &NodeContext, dropped: Vec<Purge>) {
         for id in self.current.sequences.keys().filter(|id| !self.base.sequences.contains_key(id)) {
             match &node.role.term {
-                Some(term) if !term.is_coordinator() => node.sequences.forget(*id),
+                Some(term) if !term.is_coordinator() => node.sequences.remove_counter(*id),
                 _ => node.sequences.mark_committed(*id).await,
             }
         }
         for id in self.base.sequences.keys().filter(|id| !self.current.sequences.contains_key(id)) {
-            node.sequences.forget(*id);
+            node.sequences.remove_counter(*id);
         }
-        publish::committed(node, self.current.clone(), dropped.clone());
+        publish::apply_committed(node, self.current.clone(), dropped.clone());
         node.catalog.broadcast(&self.current, dropped).await;
     }
 
     /// Unregisters the sequences whose creation is rolled back.
-    pub(super) fn forget_created(&self, node: &NodeContext) {
-        self.forget_created_since(None, node);
+    pub(super) fn unregister_created_sequences(&self, node: &NodeContext) {
+        self.unregister_sequences_created_since(None, node);
     }
 
-    pub(super) fn forget_created_since(&self, before: Option<&CatalogOverlay>, node: &NodeContext) {
-        let replicas = before.map_or(&self.base, |b| &b.current);
+    pub(super) fn unregister_sequences_created_since(&self, before: Option<&CatalogOverlay>, node: &NodeContext) {
+        let retained = before.map_or(&self.base, |b| &b.current);
         for id in self.current.sequences.keys() {
-            if !replicas.sequences.contains_key(id) && !self.base.sequences.contains_key(id) {
-                node.sequences.forget(*id);
+            if !retained.sequences.contains_key(id) && !self.base.sequences.contains_key(id) {
+                node.sequences.remove_counter(*id);
             }
         }
     }
@@ -104,12 +104,12 @@ impl CatalogOverlay {
 /// Returns all replicas that must be purged when they are dropped. Adopted tables are never purged, but are included
 /// for replica groups, which must remove their record of them.
 pub(super) fn purgeable_replicas(catalog: &Catalog) -> impl Iterator<Item = Purge> {
-    let made = move |f: &Fragment| {
+    let replicas_of = move |f: &Fragment| {
         let (id, sites) =
             (f.id, f.all_replicas().filter(|site| !f.adopted.contains_key(site) || catalog.is_group(*site)));
         sites.map(|site| (site, id)).collect::<Vec<_>>()
     };
-    catalog.tables.values().flat_map(move |t| t.fragments.iter().chain(t.target_fragments()).flat_map(made))
+    catalog.tables.values().flat_map(move |t| t.fragments.iter().chain(t.target_fragments()).flat_map(replicas_of))
 }
 
 /// Returns the purges to run on the members of dropped groups, because a dropped group cannot purge anything itself.

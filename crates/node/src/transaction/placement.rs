@@ -7,7 +7,7 @@
 
 use super::branches::Branches;
 use super::catalog::CatalogView;
-use super::constraints::missing_parent;
+use super::constraints::missing_parent_error;
 use crate::route;
 use crate::rows::Describe;
 use atoll_model::{
@@ -33,15 +33,18 @@ pub(super) struct LockedParents {
 impl LockedParents {
     fn get(&self, table: RelationId, index: Option<IndexId>, values: &[&Value]) -> Option<usize> {
         let bucket = self.rows.get(&(table, index, hash_values(values)))?;
-        bucket.iter().find(|(v, _)| v.iter().zip(values).all(|(a, b)| a.matches(b))).map(|(_, at)| *at)
+        bucket
+            .iter()
+            .find(|(v, _)| v.iter().zip(values).all(|(a, b)| a.matches(b)))
+            .map(|(_, fragment_index)| *fragment_index)
     }
 
-    pub(super) fn put(&mut self, table: RelationId, index: Option<IndexId>, values: &[&Value], at: usize) {
+    pub(super) fn put(&mut self, table: RelationId, index: Option<IndexId>, values: &[&Value], fragment_index: usize) {
         if self.rows.len() >= MAX_CACHED_PARENTS {
             self.rows.clear();
         }
         let key = (table, index, hash_values(values));
-        self.rows.entry(key).or_default().push((values.iter().map(|v| (*v).clone()).collect(), at));
+        self.rows.entry(key).or_default().push((values.iter().map(|v| (*v).clone()).collect(), fragment_index));
     }
 
     pub(super) fn clear(&mut self) {
@@ -49,7 +52,7 @@ impl LockedParents {
     }
 
     /// Evicts a table's rows, because some of them are about to change.
-    pub(super) fn forget(&mut self, table: RelationId) {
+    pub(super) fn evict_table(&mut self, table: RelationId) {
         if !self.rows.is_empty() {
             self.rows.retain(|(t, _, _), _| *t != table);
         }
@@ -67,18 +70,18 @@ impl Placement<'_> {
     /// Returns the fragment of an existing or prospective row in the transaction's snapshot. Takes no locks.
     pub(super) async fn place_in_snapshot(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize> {
         match table.place(row) {
-            RowPlacement::Fragment(at) => Ok(at),
+            RowPlacement::Fragment(fragment_index) => Ok(fragment_index),
             RowPlacement::Nowhere => Err(no_fragment_error(table, row)),
             RowPlacement::WithParent => {
                 let (parent, value) = self.parent_of(table, row)?;
-                if let Some(at) = self.parent_cache.lock().get(parent.id, None, &[value]) {
-                    return Ok(at);
+                if let Some(fragment_index) = self.parent_cache.lock().get(parent.id, None, &[value]) {
+                    return Ok(fragment_index);
                 }
-                for at in 0..parent.fragments.len() {
-                    let replica = route::first_replica(&parent, at)?;
+                for fragment_index in 0..parent.fragments.len() {
+                    let replica = route::first_replica(&parent, fragment_index)?;
                     let branch = self.branches.branch_at(replica.site).await?;
                     if branch.get(&replica, std::slice::from_ref(value)).await?.is_some() {
-                        return Ok(at);
+                        return Ok(fragment_index);
                     }
                 }
                 Err(no_parent_error(table, row, &parent))
@@ -89,7 +92,7 @@ impl Placement<'_> {
     /// Returns the fragment to which a row must be written. Locks the parent row if that determines the fragment.
     pub(super) async fn place_for_write(&self, table: &Arc<Table>, row: &[Value]) -> Result<usize> {
         match table.place(row) {
-            RowPlacement::Fragment(at) => Ok(at),
+            RowPlacement::Fragment(fragment_index) => Ok(fragment_index),
             RowPlacement::Nowhere => Err(no_fragment_error(table, row)),
             RowPlacement::WithParent => {
                 let (parent, value) = self.parent_of(table, row)?;
@@ -129,16 +132,16 @@ impl Placement<'_> {
         values: &[&Value],
         fragments: impl Iterator<Item = usize>,
     ) -> Result<Option<usize>> {
-        if let Some(at) = self.parent_cache.lock().get(parent.id, index, values) {
-            return Ok(Some(at));
+        if let Some(fragment_index) = self.parent_cache.lock().get(parent.id, index, values) {
+            return Ok(Some(fragment_index));
         }
         let owned: Vec<Value> = values.iter().map(|v| (*v).clone()).collect();
-        let mut found = None;
-        for at in fragments {
-            let replica = route::first_replica(parent, at)?;
+        let mut parent_fragment = None;
+        for fragment_index in fragments {
+            let replica = route::first_replica(parent, fragment_index)?;
             let branch = self.branches.branch_at(replica.site).await?;
             if branch.find_unique(&replica, index, &owned, LockMode::Shared).await?.is_some() {
-                found = Some(at);
+                parent_fragment = Some(fragment_index);
                 break;
             }
         }
@@ -147,10 +150,10 @@ impl Placement<'_> {
         if !self.catalog.sees_newest_catalog() {
             self.catalog.check_current(parent)?;
         }
-        if let Some(at) = found {
-            self.parent_cache.lock().put(parent.id, index, values, at);
+        if let Some(fragment_index) = parent_fragment {
+            self.parent_cache.lock().put(parent.id, index, values, fragment_index);
         }
-        Ok(found)
+        Ok(parent_fragment)
     }
 
     /// Returns the fragments that can contain a row with the given unique values, the most likely first.
@@ -167,7 +170,7 @@ impl Placement<'_> {
                 None => return Err(Error::internal(format!("table \"{}\" has no such index", table.name))),
             },
         };
-        if table.fragments.len() > 1 && table.confines_to_fragment(columns) {
+        if table.fragments.len() > 1 && table.is_fragment_local(columns) {
             // Only the columns of the unique index have values, but they are enough to determine the fragment.
             let mut row = vec![Value::Null; table.columns.len()];
             for (column, value) in columns.iter().zip(values) {
@@ -175,15 +178,16 @@ impl Placement<'_> {
                     row[position] = value.clone();
                 }
             }
-            let seen = match self.place_in_snapshot(table, &row).await {
-                Ok(at) => Some(at),
+            let in_snapshot = match self.place_in_snapshot(table, &row).await {
+                Ok(fragment_index) => Some(fragment_index),
                 Err(e) if matches!(e.kind(), ErrorKind::CheckViolation | ErrorKind::ForeignKeyViolation) => None,
                 Err(e) => return Err(e),
             };
             // A derived row may have moved with its parent since the statement began.
             let is_derived = matches!(table.place(&row), RowPlacement::WithParent);
-            let others = (0..table.fragments.len()).filter(|at| is_derived && Some(*at) != seen);
-            return Ok(seen.into_iter().chain(others).collect());
+            let others =
+                (0..table.fragments.len()).filter(|fragment_index| is_derived && Some(*fragment_index) != in_snapshot);
+            return Ok(in_snapshot.into_iter().chain(others).collect());
         }
         Ok((0..table.fragments.len()).collect())
     }
@@ -203,5 +207,5 @@ fn no_parent_error(table: &Table, row: &[Value], parent: &Table) -> Error {
     let key = table.foreign_keys.iter().find(|k| k.parent == parent.id && k.columns == [*column]);
     let name = key.map_or("", |k| k.name.as_str());
     let value: Vec<Value> = table.position(*column).map(|p| row[p].clone()).into_iter().collect();
-    missing_parent(table, name, &[*column], &value, parent)
+    missing_parent_error(table, name, &[*column], &value, parent)
 }

@@ -41,8 +41,8 @@ impl Transaction for Txn {
         self.branch_set.set_single_read();
     }
 
-    fn attach_session(&self, session: &Arc<SessionClock>, request: Option<&str>) {
-        self.leaderless_state.lock().attach_session(session, request);
+    fn attach_session(&self, session: &Arc<SessionClock>, request_id: Option<&str>) {
+        self.leaderless_state.lock().attach_session(session, request_id);
     }
 
     async fn begin_statement(&self) -> Result<()> {
@@ -54,16 +54,16 @@ impl Transaction for Txn {
     }
 
     async fn lock_definitions(&self, tables: &[Arc<Table>]) -> Result<()> {
-        self.locks().lock_catalog().await?;
+        self.locker().lock_catalog().await?;
         for table in tables {
-            self.locks().acquire_table_lock(table.id, TableLock::Exclusive).await?;
+            self.locker().acquire_table_lock(table.id, TableLock::Exclusive).await?;
             self.replica_sync().converge_replicas(table, None).await?;
         }
         self.statements().begin().await
     }
 
     async fn lock_table(&self, table: &Arc<Table>, lock: TableLock) -> Result<()> {
-        self.locks().acquire_table_lock(table.id, lock).await?;
+        self.locker().acquire_table_lock(table.id, lock).await?;
         self.catalog_view().check_current(table).map_err(Error::before_any_effect)
     }
 
@@ -71,12 +71,12 @@ impl Transaction for Txn {
         self.reader().get(fragment, key).await
     }
 
-    async fn get_single_row(&self, fragment: &FragmentRef, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
-        self.reader().get_alone(fragment, key, wanted).await
+    async fn get_single_row(&self, fragment: &FragmentRef, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
+        self.reader().get_single_row(fragment, key, columns).await
     }
 
-    fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
-        self.reader().scan_replica(fragment, request)
+    fn scan(&self, fragment: &FragmentRef, request_id: ScanRequest) -> Result<(SiteId, BatchStream)> {
+        self.reader().scan_replica(fragment, request_id)
     }
 
     fn query(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {
@@ -84,7 +84,7 @@ impl Transaction for Txn {
     }
 
     fn site_for_read(&self, fragment: &FragmentRef) -> SiteId {
-        let site = self.reader().choose_replica(&fragment.table, fragment.at).unwrap_or(SiteId(0));
+        let site = self.reader().choose_replica(&fragment.table, fragment.position).unwrap_or(SiteId(0));
         self.snapshots().announce(site);
         site
     }
@@ -113,13 +113,13 @@ impl Transaction for Txn {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         // Row locks are valid only as long as their replica is not replaced. The table lock prevents that replacement.
-        self.locks().acquire_table_lock(fragment.table.id, TableLock::Write).await?;
-        self.catalog_view().check_locks(&fragment.table, fragment.at)?;
+        self.locker().acquire_table_lock(fragment.table.id, TableLock::Write).await?;
+        self.catalog_view().check_locks(&fragment.table, fragment.position)?;
         self.node
             .deadlocks()
             .with_deadlock_detection(
                 self.id,
-                self.row_locks().lock_rows(&fragment.table, fragment.at, keys, mode, wait),
+                self.row_locks().lock_rows(&fragment.table, fragment.position, keys, mode, wait),
             )
             .await
     }
@@ -157,8 +157,8 @@ impl Transaction for Txn {
     fn savepoint(&self) -> u64 {
         self.branch_set.savepoint();
         let savepoint = Savepoint {
-            deferred: self.deferred_state.lock().mark(),
-            outgoing: self.outgoing.lock().mark(),
+            deferred: self.deferred_state.lock().savepoint(),
+            outgoing: self.outgoing.lock().savepoint(),
             catalog: self.catalog_state.lock().clone(),
         };
         let mut savepoints = self.savepoints.lock();
@@ -169,13 +169,13 @@ impl Transaction for Txn {
     fn rollback_to(&self, savepoint: u64) {
         self.parent_cache.lock().clear();
         self.leaderless().discard_pending_catch_up();
-        let at = savepoint as usize;
-        self.branch_set.rollback_to(at);
+        let savepoint_index = savepoint as usize;
+        self.branch_set.rollback_to(savepoint_index);
         let mut savepoints = self.savepoints.lock();
-        savepoints.truncate(at + 1);
-        let Some(savepoint) = savepoints.get(at) else { return };
-        self.deferred_state.lock().return_to(savepoint.deferred.clone());
-        self.outgoing.lock().return_to(savepoint.outgoing);
+        savepoints.truncate(savepoint_index + 1);
+        let Some(savepoint) = savepoints.get(savepoint_index) else { return };
+        self.deferred_state.lock().rollback_to(savepoint.deferred.clone());
+        self.outgoing.lock().rollback_to(savepoint.outgoing);
         self.catalog_state.lock().rollback_to(&savepoint.catalog, &self.node);
     }
 
@@ -183,7 +183,7 @@ impl Transaction for Txn {
         self.catalog_state.lock().ddl.as_ref().is_some_and(CatalogOverlay::has_changes) || self.branch_set.has_writes()
     }
 
-    fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)> {
+    fn take_broker_rows(&self) -> Option<(Arc<Table>, Vec<Row>)> {
         self.outgoing.lock().take()
     }
 
@@ -196,7 +196,7 @@ impl Transaction for Txn {
     }
 
     async fn commit(&self) -> Result<Timestamp> {
-        if self.take_outgoing().is_some() {
+        if self.take_broker_rows().is_some() {
             self.rollback();
             return Err(Error::internal("outgoing broker events were not sent before commit"));
         }
@@ -211,10 +211,10 @@ impl Transaction for Txn {
             return Err(error);
         }
         let (branches, ddl) = self.finish().ok_or_else(transaction_ended_error)?;
-        let wrote =
+        let has_writes =
             ddl.as_ref().is_some_and(CatalogOverlay::has_changes) || branches.iter().any(|(_, b)| b.has_writes());
         let timestamp = self.committer().commit_branches(branches, ddl).await?;
-        self.leaderless().acknowledge(wrote).await.map(|()| timestamp)
+        self.leaderless().await_write_quorums(has_writes).await.map(|()| timestamp)
     }
 
     fn rollback(&self) {
@@ -248,7 +248,7 @@ impl ActiveTransaction for Txn {
     }
 
     fn info(&self) -> TransactionInfo {
-        let age = i64::try_from(self.began.elapsed().as_micros()).unwrap_or(i64::MAX);
+        let age = i64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(i64::MAX);
         let participants = self.branch_set.all().iter().map(|(p, _)| self.node.coordinator.name_of(*p)).collect();
         TransactionInfo {
             id: Some(self.id),
@@ -256,7 +256,7 @@ impl ActiveTransaction for Txn {
             state: TransactionState::Active,
             participants,
             pending: vec![],
-            began: Some(wall_clock().saturating_sub(age)),
+            started_at: Some(wall_clock().saturating_sub(age)),
             isolation: Some(self.options.isolation),
             has_writes: self.has_writes(),
         }

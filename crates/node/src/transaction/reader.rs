@@ -42,40 +42,41 @@ pub(super) struct Reader<'a> {
 impl Reader<'_> {
     pub(super) async fn get(&self, fragment: &FragmentRef, key: &[Value]) -> Result<Option<Row>> {
         self.record_read(fragment);
-        self.node.meters.count_key(&fragment.table, fragment.at, key);
+        self.node.meters.count_key(&fragment.table, fragment.position, key);
         let replica = self.replica_for_read(fragment)?;
         let branch = self.snapshots.branch_for_read(replica.site).await?;
-        self.catalog.check_serves(&fragment.table, fragment.at, replica.site)?;
+        self.catalog.check_serves(&fragment.table, fragment.position, replica.site)?;
         self.branches.detect_site_failure(replica.site, branch.get(&replica, key).await)
     }
 
-    pub(super) async fn get_alone(
+    pub(super) async fn get_single_row(
         &self,
         fragment: &FragmentRef,
         key: &[Value],
-        wanted: &[usize],
+        columns: &[usize],
     ) -> Result<Option<Row>> {
         self.record_read(fragment);
         // While reads are being recorded, their versions refer to the transaction's snapshot, so a direct read is not
         // allowed. The exception is a standalone server, which tracks the versions of external databases itself.
-        let may_be_outside = !self.usage.is_recording() || self.node.role.term.is_none();
-        if may_be_outside && let Some((site, replica)) = self.site_for_direct_read(fragment)? {
-            self.node.meters.count_key(&fragment.table, fragment.at, key);
+        let may_read_directly = !self.usage.is_recording() || self.node.role.term.is_none();
+        if may_read_directly && let Some((site, replica)) = self.site_for_direct_read(fragment)? {
+            self.node.meters.count_key(&fragment.table, fragment.position, key);
             let row = self
                 .branches
-                .detect_site_failure(replica.site, self.read_committed(&*site, &replica, key, wanted).await)?;
-            self.catalog.check_serves(&fragment.table, fragment.at, replica.site)?;
+                .detect_site_failure(replica.site, self.read_committed(&*site, &replica, key, columns).await)?;
+            self.catalog.check_serves(&fragment.table, fragment.position, replica.site)?;
             return Ok(row);
         }
         self.get(fragment, key).await
     }
 
     /// Chooses the replica of a fragment to read. The choice is stable within a statement.
-    pub(super) fn choose_replica(&self, table: &Table, at: usize) -> Option<SiteId> {
+    pub(super) fn choose_replica(&self, table: &Table, fragment_index: usize) -> Option<SiteId> {
         if table.leaderless().is_some() {
-            return self.leaderless.working_site(table, at);
+            return self.leaderless.chosen_site(table, fragment_index);
         }
-        let (fragment, reads) = (table.fragments.get(at)?, Route::of(table, at)?.reads);
+        let (fragment, reads) =
+            (table.fragments.get(fragment_index)?, Route::for_fragment(table, fragment_index)?.reads);
         if let [only] = reads {
             return Some(*only);
         }
@@ -87,30 +88,31 @@ impl Reader<'_> {
         // Prefer a site that the statement already reads from, so that joins can be pushed down.
         let co_located = serving.iter().find(|site| choices.iter().any(|(_, chosen)| chosen == *site)).copied();
         // Versions are not comparable across replicas, so always use the same replica when reads are recorded.
-        let notes = self.usage.is_recording();
-        let same = || serving.get(fragment.id.0 as usize % serving.len().max(1)).copied().filter(|_| notes);
-        let site = co_located.or_else(same).or_else(|| self.node.sites.balance_read(table, &serving))?;
+        let is_recording = self.usage.is_recording();
+        let fixed_choice =
+            || serving.get(fragment.id.0 as usize % serving.len().max(1)).copied().filter(|_| is_recording);
+        let site = co_located.or_else(fixed_choice).or_else(|| self.node.sites.balance_read(table, &serving))?;
         choices.push((fragment.id, site));
         Some(site)
     }
 
     fn replica_for_read(&self, fragment: &FragmentRef) -> Result<Replica> {
         let site = self
-            .choose_replica(&fragment.table, fragment.at)
-            .ok_or_else(|| missing_fragment_error(&fragment.table, fragment.at))?;
-        route::replica(&fragment.table, fragment.at, site)
+            .choose_replica(&fragment.table, fragment.position)
+            .ok_or_else(|| missing_fragment_error(&fragment.table, fragment.position))?;
+        route::replica(&fragment.table, fragment.position, site)
     }
 
     pub(super) fn scan_replica(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
         self.record_read(fragment);
-        self.node.meters.count_scan(&fragment.table, fragment.at, Some(&request));
+        self.node.meters.count_scan(&fragment.table, fragment.position, Some(&request));
         let replica = self.replica_for_read(fragment)?;
         let site = replica.site;
         let open = self.node.sites.get(site)?;
-        let (table, at) = (fragment.table.clone(), fragment.at);
-        let check_serves = move |catalog: &CatalogView<'_>| catalog.check_serves(&table, at, site);
+        let (table, fragment_index) = (fragment.table.clone(), fragment.position);
+        let check_serves = move |catalog: &CatalogView<'_>| catalog.check_serves(&table, fragment_index, site);
         let batches = self.read_at(&open, check_serves, move |branch| branch.scan(&replica, request))?;
-        if fragment.table.fragments[fragment.at].replicas.len() == 1 && open.site.engine() != SiteEngine::Quorum {
+        if fragment.table.fragments[fragment.position].replicas.len() == 1 && open.site.engine() != SiteEngine::Quorum {
             return Ok((site, batches));
         }
         Ok((site, self.track_scan(&open, batches)))
@@ -119,19 +121,19 @@ impl Reader<'_> {
     /// Runs a query that is pushed down to a site.
     pub(super) fn query_replicas(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {
         let open = self.node.sites.get(site)?;
-        let read: Vec<(Arc<Table>, usize)> = query
+        let fragments: Vec<(Arc<Table>, usize)> = query
             .sources
             .iter()
             .flat_map(|source| source.fragments().map(|id| (&source.replica.table, id)))
             .filter_map(|(table, id)| Some((table.clone(), table.fragments.iter().position(|f| f.id == id)?)))
             .collect();
-        for (table, at) in &read {
-            table.check_not_lost(&table.fragments[*at])?;
-            self.record_read(&FragmentRef { table: table.clone(), at: *at });
-            self.node.meters.count_scan(table, *at, None);
+        for (table, fragment_index) in &fragments {
+            table.check_not_lost(&table.fragments[*fragment_index])?;
+            self.record_read(&FragmentRef { table: table.clone(), position: *fragment_index });
+            self.node.meters.count_scan(table, *fragment_index, None);
         }
         let check_serves = move |catalog: &CatalogView<'_>| {
-            read.iter().try_for_each(|(table, at)| catalog.check_serves(table, *at, site))
+            fragments.iter().try_for_each(|(table, fragment_index)| catalog.check_serves(table, *fragment_index, site))
         };
         let batches = self.read_at(&open, check_serves, move |branch| branch.query(query))?;
         Ok(self.track_scan(&open, batches))
@@ -140,9 +142,9 @@ impl Reader<'_> {
     /// Wraps a scan of a replicated fragment, so that it counts towards the site's load and a failure of the site is
     /// reported.
     fn track_scan(&self, open: &OpenSite, batches: BatchStream) -> BatchStream {
-        let (this, site, reading) = (self.txn.clone(), open.site.id(), ScanGuard::start(open.scans.clone()));
+        let (this, site, scan_guard) = (self.txn.clone(), open.site.id(), ScanGuard::start(open.active_scans.clone()));
         let report_failure = move |batch: Result<_>| {
-            let _ = &reading;
+            let _ = &scan_guard;
             if batch.is_err()
                 && let Some(txn) = this.upgrade()
             {
@@ -189,7 +191,7 @@ impl Reader<'_> {
         {
             return Ok(None);
         }
-        let branch = self.branches.open_branch(site.participant())?;
+        let branch = self.branches.existing_branch(site.participant())?;
         Ok(branch.is_none_or(|b| !b.has_writes() && !b.has_locks()).then_some((site, replica)))
     }
 
@@ -199,26 +201,26 @@ impl Reader<'_> {
         site: &dyn Site,
         replica: &Replica,
         key: &[Value],
-        wanted: &[usize],
+        columns: &[usize],
     ) -> Result<Option<Row>> {
         self.leaderless.catch_up(false).await?;
         if self.node.coordinator.needs_consistent_reads(self.options) {
             self.node.coordinator.wait_for_acknowledged_commits(site.participant()).await?;
         }
-        site.read(replica, key, wanted).await
+        site.read(replica, key, columns).await
     }
 
     /// Records that the statement reads a fragment.
     fn record_read(&self, fragment: &FragmentRef) {
-        if let Some(site) = self.choose_replica(&fragment.table, fragment.at) {
-            self.usage.record_access(fragment.table.fragments[fragment.at].id, site, false);
+        if let Some(site) = self.choose_replica(&fragment.table, fragment.position) {
+            self.usage.record_access(fragment.table.fragments[fragment.position].id, site, false);
         }
         self.usage.record_fragment(fragment);
     }
 
     pub(super) async fn versions_of(&self, fragments: &[FragmentRef]) -> Result<Option<Vec<FragmentVersion>>> {
         for fragment in fragments {
-            if let Some(site) = self.choose_replica(&fragment.table, fragment.at) {
+            if let Some(site) = self.choose_replica(&fragment.table, fragment.position) {
                 self.snapshots.announce(site);
             }
         }
@@ -230,7 +232,7 @@ impl Reader<'_> {
         let site = replica.site;
         let number = if self.node.sites.get(site)?.site.engine() == SiteEngine::Embedded {
             let branch = self.snapshots.branch_for_read(site).await?;
-            self.catalog.check_serves(&fragment.table, fragment.at, site)?;
+            self.catalog.check_serves(&fragment.table, fragment.position, site)?;
             self.branches.detect_site_failure(site, branch.version(&replica).await)?
         } else if self.node.role.term.is_none() {
             self.usage.external_version(replica.fragment)

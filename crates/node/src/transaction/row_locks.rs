@@ -25,28 +25,34 @@ impl RowLocker<'_> {
     pub(super) async fn lock_rows(
         &self,
         table: &Arc<Table>,
-        at: usize,
+        fragment_index: usize,
         keys: &[Vec<Value>],
         mode: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
-        let replicas = self.leaderless.working_route(table, at).await?.locks;
-        let first = route::replica(table, at, *replicas.first().ok_or_else(|| missing_fragment_error(table, at))?)?;
+        let replicas = self.leaderless.route_for_locking(table, fragment_index).await?.locks;
+        let first = route::replica(
+            table,
+            fragment_index,
+            *replicas.first().ok_or_else(|| missing_fragment_error(table, fragment_index))?,
+        )?;
         let locked = self.branches.branch_at(first.site).await?.lock(&first, keys, mode, wait).await;
         let mut locked = self.branches.detect_site_failure(first.site, locked)?;
         if replicas.len() > 1 {
-            let mut locked_at = vec![self.node.sites.participant(first.site)?];
+            let mut locked_participants = vec![self.node.sites.participant(first.site)?];
             for site in &replicas[1..] {
                 let participant = self.node.sites.participant(*site)?;
-                if !locked_at.contains(&participant) {
-                    locked_at.push(participant);
-                    let replica = route::replica(table, at, *site)?;
-                    let here = self.branches.branch_at(*site).await?.lock(&replica, keys, mode, wait).await;
+                if !locked_participants.contains(&participant) {
+                    locked_participants.push(participant);
+                    let replica = route::replica(table, fragment_index, *site)?;
+                    let replica_result = self.branches.branch_at(*site).await?.lock(&replica, keys, mode, wait).await;
                     // Combine the results. The statement may have read any replica, and each replica reports only the
                     // changes since its own snapshot.
-                    for (row, here) in locked.iter_mut().zip(self.branches.detect_site_failure(*site, here)?) {
-                        row.locked &= here.locked;
-                        row.changed |= here.changed;
+                    for (row, replica_result) in
+                        locked.iter_mut().zip(self.branches.detect_site_failure(*site, replica_result)?)
+                    {
+                        row.locked &= replica_result.locked;
+                        row.changed |= replica_result.changed;
                     }
                 }
             }
@@ -55,15 +61,15 @@ impl RowLocker<'_> {
     }
 
     /// Returns the replica that holds this transaction's locks and unique entries for a fragment.
-    async fn working_replica(&self, table: &Arc<Table>, at: usize) -> Result<Replica> {
+    async fn locking_replica(&self, table: &Arc<Table>, fragment_index: usize) -> Result<Replica> {
         let site = self
             .leaderless
-            .working_route(table, at)
+            .route_for_locking(table, fragment_index)
             .await?
             .locks
             .first()
-            .ok_or_else(|| missing_fragment_error(table, at))?;
-        route::replica(table, at, *site)
+            .ok_or_else(|| missing_fragment_error(table, fragment_index))?;
+        route::replica(table, fragment_index, *site)
     }
 
     pub(super) async fn find_unique(
@@ -72,12 +78,12 @@ impl RowLocker<'_> {
         index: Option<IndexId>,
         values: &[Value],
     ) -> Result<Option<(usize, Row)>> {
-        for at in self.placement.fragments_of_unique(table, index, values).await? {
-            let replica = self.working_replica(table, at).await?;
+        for fragment_index in self.placement.fragments_of_unique(table, index, values).await? {
+            let replica = self.locking_replica(table, fragment_index).await?;
             let branch = self.branches.branch_at(replica.site).await?;
-            let finding = branch.find_unique(&replica, index, values, LockMode::Exclusive);
-            if let Some(row) = self.node.deadlocks().with_deadlock_detection(self.id, finding).await? {
-                return Ok(Some((at, row)));
+            let lookup = branch.find_unique(&replica, index, values, LockMode::Exclusive);
+            if let Some(row) = self.node.deadlocks().with_deadlock_detection(self.id, lookup).await? {
+                return Ok(Some((fragment_index, row)));
             }
         }
         Ok(None)

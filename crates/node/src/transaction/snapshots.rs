@@ -27,9 +27,9 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(super) struct SnapshotSet {
     /// Participants from which the statement will read.
-    announced: Vec<ParticipantId>,
+    planned_participants: Vec<ParticipantId>,
     /// Participants whose snapshots are taken and mutually consistent.
-    opened: Vec<ParticipantId>,
+    open_participants: Vec<ParticipantId>,
     /// A time on the transaction coordinator's ledger that precedes all of the snapshots.
     since: Option<LedgerTime>,
 }
@@ -37,7 +37,7 @@ pub(super) struct SnapshotSet {
 /// The snapshots that a transaction has opened or is opening.
 #[derive(Default)]
 pub(super) struct SnapshotState {
-    pub(super) view: Mutex<SnapshotSet>,
+    pub(super) snapshot_set: Mutex<SnapshotSet>,
     /// Held while snapshots are opened, so that concurrent scans open them only once.
     opening: tokio::sync::Mutex<()>,
 }
@@ -45,14 +45,14 @@ pub(super) struct SnapshotState {
 impl SnapshotSet {
     /// Resets the state for a statement that takes its own snapshots.
     pub(super) fn renew(&mut self, now: LedgerTime) {
-        self.announced.clear();
-        self.opened.clear();
+        self.planned_participants.clear();
+        self.open_participants.clear();
         self.since = Some(now);
     }
 
     /// Returns true if the statement was planned to read from exactly one participant.
     pub(super) fn has_single_participant(&self) -> bool {
-        self.announced.len() == 1
+        self.planned_participants.len() == 1
     }
 
     /// Records the start time before the first snapshot is taken.
@@ -79,9 +79,9 @@ impl Snapshots<'_> {
         if self.node.coordinator.needs_consistent_reads(self.options)
             && let Ok(participant) = self.node.sites.participant(site)
         {
-            let mut view = self.snapshot_state.view.lock();
-            if !view.announced.contains(&participant) {
-                view.announced.push(participant);
+            let mut snapshot_set = self.snapshot_state.snapshot_set.lock();
+            if !snapshot_set.planned_participants.contains(&participant) {
+                snapshot_set.planned_participants.push(participant);
             }
         }
     }
@@ -89,11 +89,11 @@ impl Snapshots<'_> {
     /// Returns a participant's branch if it is open and its snapshot is ready for reading.
     pub(super) fn ready_branch(&self, participant: ParticipantId) -> Result<Option<Arc<dyn Branch>>> {
         if self.node.coordinator.needs_consistent_reads(self.options)
-            && !self.snapshot_state.view.lock().opened.contains(&participant)
+            && !self.snapshot_state.snapshot_set.lock().open_participants.contains(&participant)
         {
             return Ok(None);
         }
-        self.branches.open_branch(participant)
+        self.branches.existing_branch(participant)
     }
 
     /// Returns the branch for reading from a site, with a snapshot that is consistent with the others.
@@ -111,32 +111,37 @@ impl Snapshots<'_> {
             return Ok(branch);
         }
         let per_statement = self.options.isolation == Isolation::ReadCommitted;
-        let fresh = {
+        let can_open_together = {
             // An existing branch cannot take a new snapshot, unless snapshots are per statement.
-            self.snapshot_state.view.lock().opened.is_empty() && (per_statement || self.branch_set.is_empty())
+            self.snapshot_state.snapshot_set.lock().open_participants.is_empty()
+                && (per_statement || self.branch_set.is_empty())
         };
-        if fresh {
+        if can_open_together {
             self.open_together(participant).await?
         } else {
-            self.open_later(participant, site).await?
+            self.open_additional(participant, site).await?
         }
         self.branches.branch_at(site).await
     }
 
     async fn open_together(&self, participant: ParticipantId) -> Result<()> {
         let coordinator = &self.node.coordinator;
-        let mut wanted = self.snapshot_state.view.lock().announced.clone();
-        if !wanted.contains(&participant) {
-            wanted.push(participant);
+        let mut participants = self.snapshot_state.snapshot_set.lock().planned_participants.clone();
+        if !participants.contains(&participant) {
+            participants.push(participant);
         }
-        self.snapshot_state.view.lock().begin(|| coordinator.ledger_time());
-        for p in &wanted {
+        self.snapshot_state.snapshot_set.lock().begin(|| coordinator.ledger_time());
+        for p in &participants {
             self.branches.wait_for_acknowledged_commits(*p).await?;
         }
-        if wanted.len() > 1 && !coordinator.try_open_snapshots(&wanted, self.take_snapshots(&wanted, 1)).await? {
-            coordinator.open_snapshots(wanted.clone(), |attempt| self.take_snapshots(&wanted, attempt + 1)).await?;
+        if participants.len() > 1
+            && !coordinator.try_open_snapshots(&participants, self.take_snapshots(&participants, 1)).await?
+        {
+            coordinator
+                .open_snapshots(participants.clone(), |attempt| self.take_snapshots(&participants, attempt + 1))
+                .await?;
         }
-        self.snapshot_state.view.lock().opened = wanted;
+        self.snapshot_state.snapshot_set.lock().open_participants = participants;
         Ok(())
     }
 
@@ -144,7 +149,7 @@ impl Snapshots<'_> {
         if attempt > 1 {
             // From the second attempt on, commits may be blocked while snapshots are opened. Stop reading from replica
             // group followers, so that those commits do not wait for a follower to catch up.
-            self.branches.leave_followers();
+            self.branches.switch_to_leader_reads();
         }
         try_join_all(participants.iter().map(|p| self.take_snapshot(*p, attempt))).await.map(|_| ())
     }
@@ -163,16 +168,16 @@ impl Snapshots<'_> {
 
     /// Opens a snapshot at a further participant, and fails unless it is consistent with the snapshots that are already
     /// open.
-    async fn open_later(&self, participant: ParticipantId, site: SiteId) -> Result<()> {
+    async fn open_additional(&self, participant: ParticipantId, site: SiteId) -> Result<()> {
         self.branches.wait_for_acknowledged_commits(participant).await?;
         self.branches.branch_at(site).await?.take_snapshot().await?;
         let (others, since) = {
-            let view = self.snapshot_state.view.lock();
+            let snapshot_set = self.snapshot_state.snapshot_set.lock();
             let others: Vec<ParticipantId> = match self.options.isolation {
-                Isolation::ReadCommitted => view.opened.clone(),
+                Isolation::ReadCommitted => snapshot_set.open_participants.clone(),
                 _ => self.branch_set.all().into_iter().map(|(p, _)| p).collect(),
             };
-            (others, view.since)
+            (others, snapshot_set.since)
         };
         let is_consistent = match since {
             Some(since) => self.node.coordinator.is_consistent(&others, participant, since).await,
@@ -181,7 +186,7 @@ impl Snapshots<'_> {
         if !is_consistent {
             return Err(torn_read_error());
         }
-        self.snapshot_state.view.lock().opened.push(participant);
+        self.snapshot_state.snapshot_set.lock().open_participants.push(participant);
         Ok(())
     }
 }

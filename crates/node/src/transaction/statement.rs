@@ -34,10 +34,10 @@ impl Statements<'_> {
         if is_read_committed && !self.branch_set.is_empty() {
             // A second statement follows a query that was expected to be the only one. The new statement may write and
             // must see the latest commits, so stop reading from followers.
-            self.branches.leave_followers();
+            self.branches.switch_to_leader_reads();
         }
-        let guards_reads = coordinator.needs_consistent_reads(self.options);
-        if guards_reads {
+        let needs_consistent_reads = coordinator.needs_consistent_reads(self.options);
+        if needs_consistent_reads {
             for (participant, _) in self.branch_set.all() {
                 self.branches.wait_for_acknowledged_commits(participant).await?;
             }
@@ -47,8 +47,8 @@ impl Statements<'_> {
         self.choices.lock().clear();
         if is_read_committed {
             self.leaderless_state.lock().begin_statement();
-            if guards_reads {
-                self.snapshot_state.view.lock().renew(coordinator.ledger_time());
+            if needs_consistent_reads {
+                self.snapshot_state.snapshot_set.lock().renew(coordinator.ledger_time());
             }
             let mut catalog = self.catalog_state.lock();
             if catalog.ddl.is_none() {

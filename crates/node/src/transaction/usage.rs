@@ -14,15 +14,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 #[derive(Default)]
 pub(super) struct UsageLog {
     /// The replicas that the current statement has used, in ascending order.
-    record_access: Mutex<Vec<ReplicaAccess>>,
+    accesses: Mutex<Vec<ReplicaAccess>>,
     /// True if reads are recorded for the result cache.
     is_recording: AtomicBool,
     /// The fragments that the current statement has read while recording.
     reads: Mutex<Vec<FragmentRef>>,
     /// The value of the node's change counter when the statement began.
-    since: AtomicU64,
+    change_counter_at_start: AtomicU64,
     /// The fragments in external databases that have uncommitted changes.
-    changing: Mutex<Vec<FragmentId>>,
+    uncommitted_fragments: Mutex<Vec<FragmentId>>,
 }
 
 /// Updates a transaction's [`UsageLog`] and the node's change counters.
@@ -34,8 +34,8 @@ pub(super) struct Usage<'a> {
 impl Usage<'_> {
     pub(super) fn begin_statement(&self) {
         self.usage_log.is_recording.store(false, Ordering::Relaxed);
-        self.usage_log.record_access.lock().clear();
-        self.usage_log.since.store(self.node.changes.now(), Ordering::SeqCst);
+        self.usage_log.accesses.lock().clear();
+        self.usage_log.change_counter_at_start.store(self.node.fragment_versions.now(), Ordering::SeqCst);
     }
 
     pub(super) fn start_recording(&self) {
@@ -50,7 +50,8 @@ impl Usage<'_> {
     /// Records that the statement reads a fragment, if recording is on.
     pub(super) fn record_fragment(&self, fragment: &FragmentRef) {
         if self.is_recording() {
-            let is_same = |read: &FragmentRef| Arc::ptr_eq(&read.table, &fragment.table) && read.at == fragment.at;
+            let is_same =
+                |read: &FragmentRef| Arc::ptr_eq(&read.table, &fragment.table) && read.position == fragment.position;
             let mut reads = self.usage_log.reads.lock();
             if !reads.iter().any(is_same) {
                 reads.push(fragment.clone());
@@ -63,25 +64,25 @@ impl Usage<'_> {
     }
 
     pub(super) fn take_used_replicas(&self) -> Vec<ReplicaAccess> {
-        std::mem::take(&mut self.usage_log.record_access.lock())
+        std::mem::take(&mut self.usage_log.accesses.lock())
     }
 
     /// Returns the version of a fragment in an external database that the statement sees, if it is known.
     pub(super) fn external_version(&self, fragment: FragmentId) -> Option<u64> {
-        self.node.changes.version(fragment, self.usage_log.since.load(Ordering::SeqCst))
+        self.node.fragment_versions.version(fragment, self.usage_log.change_counter_at_start.load(Ordering::SeqCst))
     }
 
     /// Gives the changed fragments new versions. Call it when the transaction ends.
     pub(super) fn end_changes(&self) {
-        for fragment in self.usage_log.changing.lock().drain(..) {
-            self.node.changes.end(fragment);
+        for fragment in self.usage_log.uncommitted_fragments.lock().drain(..) {
+            self.node.fragment_versions.end_write(fragment);
         }
     }
 
     pub(super) fn record_access(&self, fragment: FragmentId, site: SiteId, writes: bool) {
-        let (new, mut uses) = (ReplicaAccess { fragment, site, writes }, self.usage_log.record_access.lock());
-        if let Err(at) = uses.binary_search(&new) {
-            uses.insert(at, new);
+        let (new, mut accesses) = (ReplicaAccess { fragment, site, writes }, self.usage_log.accesses.lock());
+        if let Err(position) = accesses.binary_search(&new) {
+            accesses.insert(position, new);
         }
     }
 
@@ -89,7 +90,7 @@ impl Usage<'_> {
     /// read them are not cached.
     pub(super) fn handle_unknown_outcome<T>(&self, outcome: &Result<T>) {
         if outcome.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate) {
-            self.usage_log.changing.lock().clear();
+            self.usage_log.uncommitted_fragments.lock().clear();
         }
     }
 
@@ -104,13 +105,13 @@ impl Usage<'_> {
         if self.node.coordinator.has_single_participant() || self.node.role.term.is_some() {
             return;
         }
-        let is_database =
+        let is_external_database =
             |site: &SiteId| self.node.sites.get(*site).is_ok_and(|open| open.site.engine() != SiteEngine::Embedded);
-        if fragment.replicas.iter().any(is_database) {
-            let mut changing = self.usage_log.changing.lock();
-            if !changing.contains(&fragment.id) {
-                self.node.changes.begin(fragment.id);
-                changing.push(fragment.id);
+        if fragment.replicas.iter().any(is_external_database) {
+            let mut uncommitted = self.usage_log.uncommitted_fragments.lock();
+            if !uncommitted.contains(&fragment.id) {
+                self.node.fragment_versions.begin_write(fragment.id);
+                uncommitted.push(fragment.id);
             }
         }
     }

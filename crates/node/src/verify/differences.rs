@@ -8,7 +8,7 @@
 //! checked during the scan. Memory holds one batch per replica, and the bounds of [`FANOUT`] ranges per level of
 //! splitting.
 
-use super::copy::CheckedReplica;
+use super::checked_replica::CheckedReplica;
 use crate::rows;
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::digest::{Digest, whole_rows, write_canonical};
@@ -31,14 +31,14 @@ const MAX_KEYS: usize = 5;
 
 /// The rows with one kind of difference.
 #[derive(Default)]
-pub(super) struct Tally {
+pub(super) struct RowSample {
     pub(super) rows: u64,
     /// The keys of the first few rows.
     pub(super) keys: Vec<Vec<Value>>,
 }
 
-impl Tally {
-    fn note(&mut self, key: &[Value]) {
+impl RowSample {
+    fn record(&mut self, key: &[Value]) {
         self.rows += 1;
         if self.keys.len() < MAX_KEYS {
             self.keys.push(key.to_vec());
@@ -50,11 +50,11 @@ impl Tally {
 #[derive(Default)]
 pub(super) struct Differences {
     /// Rows that only the reference has.
-    pub(super) missing: Tally,
+    pub(super) missing: RowSample,
     /// Rows that only the compared replica has.
-    pub(super) extra: Tally,
+    pub(super) extra: RowSample,
     /// Rows that both have, with different values.
-    pub(super) different: Tally,
+    pub(super) different: RowSample,
     /// Positions of the columns in which those rows differ.
     pub(super) columns: BTreeSet<usize>,
     /// True if sites may sort the key differently, so that rows were not compared.
@@ -63,29 +63,32 @@ pub(super) struct Differences {
 
 /// An error from reading a replica.
 pub(super) struct ReadFailure<'c> {
-    pub(super) at: &'c CheckedReplica,
+    pub(super) source: &'c CheckedReplica,
     pub(super) error: Error,
 }
 
 /// Compares a replica with the reference, given the digests of both.
 pub(super) async fn differences<'c>(
     reference: &'c CheckedReplica,
-    copy: &'c CheckedReplica,
+    candidate: &'c CheckedReplica,
     digests: [Digest; 2],
 ) -> Result<Differences, ReadFailure<'c>> {
     let table = &reference.replica.table;
-    let (mut found, key) = (Differences::default(), table.key_positions());
-    if key.iter().any(|at| matches!(table.columns[*at].ty, SqlType::Json | SqlType::Jsonb | SqlType::Array(_))) {
-        found.is_unordered = true;
-        return Ok(found);
+    let (mut result, key) = (Differences::default(), table.key_positions());
+    if key
+        .iter()
+        .any(|position| matches!(table.columns[*position].ty, SqlType::Json | SqlType::Jsonb | SqlType::Array(_)))
+    {
+        result.is_unordered = true;
+        return Ok(result);
     }
-    let pair = ReplicaPair { reference, copy, key };
+    let pair = ReplicaPair { reference, candidate, key };
     // Ranges are pushed in reverse, so that keys are visited in order.
     let mut stack = vec![(KeyRange::ALL, digests)];
     while let Some((range, digests)) = stack.pop() {
         let row_count = max_rows(digests);
         if row_count <= LEAF_ROWS {
-            pair.match_rows(&range, &mut found).await?;
+            pair.match_rows(&range, &mut result).await?;
             continue;
         }
         let parts = pair.split(&range, digests).await?;
@@ -103,38 +106,39 @@ pub(super) async fn differences<'c>(
         if is_split && differing.len() * 2 <= count {
             stack.extend(differing.into_iter().rev());
         } else {
-            pair.match_rows(&range, &mut found).await?;
+            pair.match_rows(&range, &mut result).await?;
         }
     }
-    Ok(found)
+    Ok(result)
 }
 
 fn max_rows(digests: [Digest; 2]) -> u64 {
     digests[0].rows.max(digests[1].rows)
 }
 
-async fn digest<'c>(at: &'c CheckedReplica, range: &KeyRange) -> Result<Digest, ReadFailure<'c>> {
-    at.run_step(at.branch.digest(&at.replica, range)).await.map_err(|error| ReadFailure { at, error })
+async fn digest<'c>(source: &'c CheckedReplica, range: &KeyRange) -> Result<Digest, ReadFailure<'c>> {
+    source.run_step(source.branch.digest(&source.replica, range)).await.map_err(|error| ReadFailure { source, error })
 }
 
 /// Two replicas under comparison.
 struct ReplicaPair<'c> {
     reference: &'c CheckedReplica,
-    copy: &'c CheckedReplica,
+    candidate: &'c CheckedReplica,
     key: Vec<usize>,
 }
 
 impl<'c> ReplicaPair<'c> {
     async fn digests(&self, range: &KeyRange) -> Result<[Digest; 2], ReadFailure<'c>> {
-        let (in_reference, in_replica) = future::join(digest(self.reference, range), digest(self.copy, range)).await;
+        let (in_reference, in_replica) =
+            future::join(digest(self.reference, range), digest(self.candidate, range)).await;
         Ok([in_reference?, in_replica?])
     }
 
     /// Splits a range into parts with about equal numbers of rows in the larger replica.
     async fn split(&self, range: &KeyRange, digests: [Digest; 2]) -> Result<Vec<KeyRange>, ReadFailure<'c>> {
-        let at = if digests[0].rows >= digests[1].rows { self.reference } else { self.copy };
-        let bounds = at.run_step(self.bounds(at, range, max_rows(digests).div_ceil(FANOUT))).await;
-        let bounds = bounds.map_err(|error| ReadFailure { at, error })?;
+        let source = if digests[0].rows >= digests[1].rows { self.reference } else { self.candidate };
+        let bounds = source.run_step(self.bounds(source, range, max_rows(digests).div_ceil(FANOUT))).await;
+        let bounds = bounds.map_err(|error| ReadFailure { source, error })?;
         let mut parts = vec![];
         let mut lower = range.lower.clone();
         for bound in bounds {
@@ -146,15 +150,15 @@ impl<'c> ReplicaPair<'c> {
     }
 
     /// Returns every `step`-th key of a range, without duplicates.
-    async fn bounds(&self, at: &CheckedReplica, range: &KeyRange, step: u64) -> Result<Vec<Vec<Value>>> {
-        let request = ScanRequest { columns: self.key.clone(), ..whole_rows(&at.replica, range) };
-        let mut batches = at.branch.scan(&at.replica, request)?;
-        let types = self.key.iter().map(|at_key| &at.replica.table.columns[*at_key].ty);
-        let (mut bounds, mut passed): (Vec<Vec<Value>>, u64) = (vec![], 0);
+    async fn bounds(&self, source: &CheckedReplica, range: &KeyRange, step: u64) -> Result<Vec<Vec<Value>>> {
+        let request = ScanRequest { columns: self.key.clone(), ..whole_rows(&source.replica, range) };
+        let mut batches = source.branch.scan(&source.replica, request)?;
+        let types = self.key.iter().map(|position| &source.replica.table.columns[*position].ty);
+        let (mut bounds, mut rows_scanned): (Vec<Vec<Value>>, u64) = (vec![], 0);
         while let Some(batch) = batches.try_next().await? {
             for row in 0..batch.num_rows() {
-                passed += 1;
-                if passed % step != 0 {
+                rows_scanned += 1;
+                if rows_scanned % step != 0 {
                     continue;
                 }
                 let cells = batch.columns().iter().zip(types.clone());
@@ -168,9 +172,9 @@ impl<'c> ReplicaPair<'c> {
     }
 
     /// Reads a range from both replicas and matches the rows by key.
-    async fn match_rows(&self, range: &KeyRange, found: &mut Differences) -> Result<(), ReadFailure<'c>> {
+    async fn match_rows(&self, range: &KeyRange, result: &mut Differences) -> Result<(), ReadFailure<'c>> {
         let mut in_reference = RowCursor::of(self.reference, range, &self.key)?;
-        let mut in_replica = RowCursor::of(self.copy, range, &self.key)?;
+        let mut in_replica = RowCursor::of(self.candidate, range, &self.key)?;
         let (mut a, mut b) = (in_reference.next().await?, in_replica.next().await?);
         loop {
             let order = match (&a, &b) {
@@ -180,9 +184,9 @@ impl<'c> ReplicaPair<'c> {
                 (Some(a), Some(b)) => compare(&a.key, &b.key),
             };
             match (order, &a, &b) {
-                (Ordering::Less, Some(a), _) => found.missing.note(&a.key),
-                (Ordering::Greater, _, Some(b)) => found.extra.note(&b.key),
-                (_, Some(a), Some(b)) => self.match_values(a, b, found),
+                (Ordering::Less, Some(a), _) => result.missing.record(&a.key),
+                (Ordering::Greater, _, Some(b)) => result.extra.record(&b.key),
+                (_, Some(a), Some(b)) => self.match_values(a, b, result),
                 _ => {}
             }
             if order.is_le() {
@@ -195,18 +199,19 @@ impl<'c> ReplicaPair<'c> {
     }
 
     /// Records the columns in which two rows with the same key differ. Compares the canonical text that digests use.
-    fn match_values(&self, a: &KeyedRow, b: &KeyedRow, found: &mut Differences) {
+    fn match_values(&self, a: &KeyedRow, b: &KeyedRow, result: &mut Differences) {
         let columns = &self.reference.replica.table.columns;
-        let text = |at: usize, value: &Value| {
+        let text = |position: usize, value: &Value| {
             let mut text = vec![];
-            write_canonical([(&columns[at].ty, value)], &mut text);
+            write_canonical([(&columns[position].ty, value)], &mut text);
             text
         };
-        let differing: Vec<usize> =
-            (0..columns.len()).filter(|at| text(*at, &a.row[*at]) != text(*at, &b.row[*at])).collect();
+        let differing: Vec<usize> = (0..columns.len())
+            .filter(|position| text(*position, &a.row[*position]) != text(*position, &b.row[*position]))
+            .collect();
         if !differing.is_empty() {
-            found.different.note(&a.key);
-            found.columns.extend(differing);
+            result.different.record(&a.key);
+            result.columns.extend(differing);
         }
     }
 }
@@ -219,7 +224,7 @@ struct KeyedRow {
 
 /// Iterates over the rows of a replica in a key range.
 struct RowCursor<'c> {
-    at: &'c CheckedReplica,
+    source: &'c CheckedReplica,
     key: Vec<usize>,
     batches: BatchStream,
     buffer: VecDeque<Row>,
@@ -227,25 +232,25 @@ struct RowCursor<'c> {
 }
 
 impl<'c> RowCursor<'c> {
-    fn of(at: &'c CheckedReplica, range: &KeyRange, key: &[usize]) -> Result<Self, ReadFailure<'c>> {
-        let batches = at.branch.scan(&at.replica, whole_rows(&at.replica, range));
-        let batches = batches.map_err(|error| ReadFailure { at, error })?;
-        Ok(RowCursor { at, key: key.to_vec(), batches, buffer: VecDeque::new(), last: None })
+    fn of(source: &'c CheckedReplica, range: &KeyRange, key: &[usize]) -> Result<Self, ReadFailure<'c>> {
+        let batches = source.branch.scan(&source.replica, whole_rows(&source.replica, range));
+        let batches = batches.map_err(|error| ReadFailure { source, error })?;
+        Ok(RowCursor { source, key: key.to_vec(), batches, buffer: VecDeque::new(), last: None })
     }
 
     async fn next(&mut self) -> Result<Option<KeyedRow>, ReadFailure<'c>> {
-        let at = self.at;
-        at.run_step(self.read()).await.map_err(|error| ReadFailure { at, error })
+        let source = self.source;
+        source.run_step(self.read()).await.map_err(|error| ReadFailure { source, error })
     }
 
     async fn read(&mut self) -> Result<Option<KeyedRow>> {
         while self.buffer.is_empty() {
             let Some(batch) = self.batches.try_next().await? else { return Ok(None) };
-            let types: Vec<&SqlType> = self.at.replica.table.columns.iter().map(|c| &c.ty).collect();
+            let types: Vec<&SqlType> = self.source.replica.table.columns.iter().map(|c| &c.ty).collect();
             self.buffer.extend(rows::from_batch(&batch, &types)?);
         }
         let Some(row) = self.buffer.pop_front() else { return Ok(None) };
-        let key: Vec<Value> = self.key.iter().map(|at| row[*at].clone()).collect();
+        let key: Vec<Value> = self.key.iter().map(|position| row[*position].clone()).collect();
         if self.last.as_ref().is_some_and(|last| compare(last, &key).is_gt()) {
             return Err(Error::new(ErrorKind::DataCorrupted, "rows were not returned in key order")
                 .hint("An index on the site may be corrupt."));
@@ -257,9 +262,9 @@ impl<'c> RowCursor<'c> {
 
 /// Compares keys. NULLs, which can occur if constraints were dropped outside Atoll, sort last.
 fn compare(a: &[Value], b: &[Value]) -> Ordering {
-    let each = a.iter().zip(b).map(|(a, b)| match (a.is_null(), b.is_null()) {
+    let orderings = a.iter().zip(b).map(|(a, b)| match (a.is_null(), b.is_null()) {
         (false, false) => a.compare(b).unwrap_or(Ordering::Equal),
         (a, b) => a.cmp(&b),
     });
-    each.into_iter().find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+    orderings.into_iter().find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
 }

@@ -7,7 +7,7 @@
 //! Invariants: anything that cannot be read is reported as a finding and does not stop the other checks. Memory use is
 //! bounded by the number of fragments, not of rows.
 
-mod copy;
+mod checked_replica;
 mod differences;
 mod orphans;
 
@@ -22,9 +22,9 @@ use atoll_ports::cluster::{TableLock, Transaction as _};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange};
 use atoll_ports::verify::{Finding, FindingKind, Summary, VerifyEvent};
-use copy::{CheckedReplica, SnapshotBranch};
+use checked_replica::{CheckedReplica, SnapshotBranch};
 use differences::differences;
-use differences::{Differences, Tally};
+use differences::{Differences, RowSample};
 use futures::future::join_all;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
@@ -58,10 +58,10 @@ async fn begin(node: Arc<NodeContext>, tables: Option<Vec<String>>) -> Result<Bo
         }
     }
     let scope = is_named.then(|| participants.into_iter().map(|p| node.coordinator.name_of(p)).collect());
-    let suspects = OrphanCandidates::collect(node.clone(), scope).await;
+    let orphan_candidates = OrphanCandidates::collect(node.clone(), scope).await;
     let tables = stream::iter(names).then(move |name| verify_table(node.clone(), name, is_named).boxed());
-    let found = tables.chain(stream::once(async move { Ok(suspects.confirm().await) }));
-    Ok(found.map_ok(|found| stream::iter(found.into_iter().map(Ok))).try_flatten().boxed())
+    let events = tables.chain(stream::once(async move { Ok(orphan_candidates.confirm().await) }));
+    Ok(events.map_ok(|events| stream::iter(events.into_iter().map(Ok))).try_flatten().boxed())
 }
 
 fn undefined(name: &str) -> Error {
@@ -93,9 +93,9 @@ struct Verifier<'t> {
     table: Arc<Table>,
     /// The parent table whose rows determine the placement of this table's rows.
     parent: Option<Arc<Table>>,
-    open: BTreeMap<ParticipantId, SnapshotBranch>,
+    branches: BTreeMap<ParticipantId, SnapshotBranch>,
     /// Unreachable participants.
-    down: BTreeMap<ParticipantId, Error>,
+    unreachable: BTreeMap<ParticipantId, Error>,
     findings: Vec<Finding>,
     summary: Summary,
 }
@@ -107,8 +107,8 @@ impl<'t> Verifier<'t> {
             Fragmentation::Derived { parent, direct: false, .. } => txn.catalog().tables.get(parent).cloned(),
             _ => None,
         };
-        for held in [Some(&table), parent.as_ref()].into_iter().flatten() {
-            txn.lock_table(held, TableLock::Write).await?;
+        for table_to_lock in [Some(&table), parent.as_ref()].into_iter().flatten() {
+            txn.lock_table(table_to_lock, TableLock::Write).await?;
         }
         // Replicas of a leaderless table are equal only when their clocks are.
         txn.replica_sync().converge_replicas(&table, None).await?;
@@ -119,40 +119,40 @@ impl<'t> Verifier<'t> {
             }
         }
         let requests: Vec<_> = sites.iter().map(|(p, site)| check_reachable(txn.node(), *p, *site).boxed()).collect();
-        let (mut down, mut up) = (BTreeMap::new(), vec![]);
+        let (mut unreachable, mut reachable) = (BTreeMap::new(), vec![]);
         for (participant, response) in sites.keys().copied().zip(join_all(requests).await) {
             match response {
-                Ok(()) => up.push(participant),
+                Ok(()) => reachable.push(participant),
                 Err(error) => {
-                    down.insert(participant, error);
+                    unreachable.insert(participant, error);
                 }
             }
         }
-        let up: Vec<(ParticipantId, SiteId)> = up.into_iter().map(|p| (p, sites[&p])).collect();
-        up.iter().for_each(|(_, site)| txn.snapshots().announce(*site));
-        let mut open = BTreeMap::new();
-        for (participant, site) in up {
-            open.insert(participant, SnapshotBranch::of(txn.snapshots().branch_for_read(site).await?));
+        let reachable: Vec<(ParticipantId, SiteId)> = reachable.into_iter().map(|p| (p, sites[&p])).collect();
+        reachable.iter().for_each(|(_, site)| txn.snapshots().announce(*site));
+        let mut branches = BTreeMap::new();
+        for (participant, site) in reachable {
+            branches.insert(participant, SnapshotBranch::of(txn.snapshots().branch_for_read(site).await?));
         }
         let summary =
             Summary { table: table.name.clone(), fragments: table.fragments.len() as u64, ..Summary::default() };
-        Ok(Verifier { txn, table, parent, open, down, findings: vec![], summary })
+        Ok(Verifier { txn, table, parent, branches, unreachable, findings: vec![], summary })
     }
 
     async fn run(mut self) -> Vec<VerifyEvent> {
-        for at in 0..self.table.fragments.len() {
-            let mut copies = vec![];
-            for copy in self.reachable_replicas(at) {
-                if self.check_replica(&copy, at).await {
-                    copies.push(copy);
+        for fragment_index in 0..self.table.fragments.len() {
+            let mut replicas = vec![];
+            for checked_replica in self.reachable_replicas(fragment_index) {
+                if self.check_replica(&checked_replica, fragment_index).await {
+                    replicas.push(checked_replica);
                 }
             }
-            self.summary.replicas += copies.len() as u64;
-            for copy in &copies {
-                self.count_members(copy, copies.len() > 1).await;
+            self.summary.replicas += replicas.len() as u64;
+            for checked_replica in &replicas {
+                self.count_members(checked_replica, replicas.len() > 1).await;
             }
-            if copies.len() > 1 {
-                self.compare(copies).await;
+            if replicas.len() > 1 {
+                self.compare(replicas).await;
             }
         }
         self.summary.findings = self.findings.len() as u64;
@@ -162,41 +162,43 @@ impl<'t> Verifier<'t> {
     /// Updates the summary for a replica that is stored in a replica group. Each member that
     /// [`Verifier::check_replica`] compared counts as a replica with the leader's row count. `is_compared` is true if
     /// the comparison with the fragment's other replicas already counts the leader's rows.
-    async fn count_members(&mut self, copy: &CheckedReplica, is_compared: bool) {
+    async fn count_members(&mut self, checked_replica: &CheckedReplica, is_compared: bool) {
         let catalog = self.txn.catalog();
-        let is_about_copy =
-            |finding: &&Finding| finding.site == copy.site && finding.fragment.as_ref() == Some(&copy.fragment);
+        let is_about_replica = |finding: &&Finding| {
+            finding.site == checked_replica.site && finding.fragment.as_ref() == Some(&checked_replica.fragment)
+        };
         let was_read = |member: &SiteId| {
             let name = catalog.site_name(*member);
-            !self.findings.iter().filter(is_about_copy).any(|finding| is_uncompared(finding, &name))
+            !self.findings.iter().filter(is_about_replica).any(|finding| is_uncompared(finding, &name))
         };
-        let members = catalog.storage_sites(copy.replica.site).into_iter().filter(was_read).count() as u64;
+        let members = catalog.storage_sites(checked_replica.replica.site).into_iter().filter(was_read).count() as u64;
         if members < 2 {
             return;
         }
         self.summary.replicas += members - 1;
-        match copy.run_step(copy.branch.digest(&copy.replica, &KeyRange::ALL)).await {
+        match checked_replica.run_step(checked_replica.branch.digest(&checked_replica.replica, &KeyRange::ALL)).await {
             Ok(digest) => self.summary.compared += digest.rows * (members - u64::from(is_compared)),
             Err(error) => {
-                self.report_unreadable(copy, &error);
+                self.report_unreadable(checked_replica, &error);
             }
         }
     }
 
     /// Returns the reachable replicas of a fragment, and reports the others.
-    fn reachable_replicas(&mut self, at: usize) -> Vec<CheckedReplica> {
-        let fragment = self.table.fragments[at].clone();
-        let mut copies = vec![];
+    fn reachable_replicas(&mut self, fragment_index: usize) -> Vec<CheckedReplica> {
+        let fragment = self.table.fragments[fragment_index].clone();
+        let mut replicas = vec![];
         for site in &fragment.replicas {
             let name = self.txn.catalog().site_name(*site);
             let participant = self.txn.node().sites.participant(*site).ok();
-            match (participant.and_then(|p| self.open.get(&p)), route::replica(&self.table, at, *site)) {
+            match (participant.and_then(|p| self.branches.get(&p)), route::replica(&self.table, fragment_index, *site))
+            {
                 (Some(open), Ok(replica)) => {
-                    copies.push(CheckedReplica::new(replica, name, fragment.name.clone(), open.clone()))
+                    replicas.push(CheckedReplica::new(replica, name, fragment.name.clone(), open.clone()))
                 }
                 (_, replica) => {
-                    let cause = replica.as_ref().err().or_else(|| participant.and_then(|p| self.down.get(&p)));
-                    let reason = cause.map_or_else(String::new, copy::error_line);
+                    let cause = replica.as_ref().err().or_else(|| participant.and_then(|p| self.unreachable.get(&p)));
+                    let reason = cause.map_or_else(String::new, checked_replica::error_line);
                     self.findings.push(Finding {
                         table: Some(self.table.name.clone()),
                         fragment: Some(fragment.name.clone()),
@@ -209,30 +211,31 @@ impl<'t> Verifier<'t> {
                 }
             }
         }
-        copies
+        replicas
     }
 
     /// Checks a single replica for drift and misplaced rows. Returns false if its rows cannot be read.
-    async fn check_replica(&mut self, copy: &CheckedReplica, at: usize) -> bool {
-        let drift = match copy.run_step(copy.branch.drift(&copy.replica)).await {
+    async fn check_replica(&mut self, checked_replica: &CheckedReplica, fragment_index: usize) -> bool {
+        let drift = match checked_replica.run_step(checked_replica.branch.drift(&checked_replica.replica)).await {
             Ok(drift) => drift,
-            Err(error) => return self.report_unreadable(copy, &error),
+            Err(error) => return self.report_unreadable(checked_replica, &error),
         };
         let readable = drift.iter().all(|drift| drift.readable);
         for drift in drift {
-            self.report(copy, FindingKind::Drift, Some(drift.object), None, drift.detail);
+            self.report(checked_replica, FindingKind::Drift, Some(drift.object), None, drift.detail);
         }
         if !readable {
             return false;
         }
-        let parent = match self.parent_of(copy, at) {
+        let parent = match self.parent_of(checked_replica, fragment_index) {
             Ok(parent) => parent,
             Err(error) => {
-                self.report_unreadable(copy, &error);
+                self.report_unreadable(checked_replica, &error);
                 return true;
             }
         };
-        match copy.run_step(find_misplaced(&copy.replica, &*copy.branch, parent)).await {
+        match checked_replica.run_step(find_misplaced(&checked_replica.replica, &*checked_replica.branch, parent)).await
+        {
             Ok(None) => true,
             Ok(Some(misplaced)) => {
                 let columns: Vec<_> = self
@@ -241,33 +244,34 @@ impl<'t> Verifier<'t> {
                     .iter()
                     .map(|position| self.table.columns[*position].id)
                     .collect();
-                let place = truncate_for_display(self.table.describe(&columns, &misplaced.place));
-                let key = Tally { rows: misplaced.rows, keys: vec![misplaced.key] };
+                let placement_values =
+                    truncate_for_display(self.table.describe(&columns, &misplaced.fragmentation_key));
+                let key = RowSample { rows: misplaced.rows, keys: vec![misplaced.key] };
                 let detail = match misplaced.rows {
-                    1 => format!("does not belong to the fragment: {place}"),
-                    _ => format!("do not belong to the fragment, for example: {place}"),
+                    1 => format!("does not belong to the fragment: {placement_values}"),
+                    _ => format!("do not belong to the fragment, for example: {placement_values}"),
                 };
-                self.report_rows(copy, FindingKind::Misplaced, &key, detail);
+                self.report_rows(checked_replica, FindingKind::Misplaced, &key, detail);
                 true
             }
-            Err(error) => self.report_unreadable(copy, &error),
+            Err(error) => self.report_unreadable(checked_replica, &error),
         }
     }
 
     /// Returns the replica of the parent fragment that determines which rows belong to a replica. Prefers the one on
     /// the same site.
-    fn parent_of(&self, copy: &CheckedReplica, fragment_index: usize) -> Result<Option<ParentReplica>> {
+    fn parent_of(&self, checked_replica: &CheckedReplica, fragment_index: usize) -> Result<Option<ParentReplica>> {
         let (Some(parent), FragmentBounds::Derived(id)) = (&self.parent, &self.table.fragments[fragment_index].bounds)
         else {
             return Ok(None);
         };
         let missing = || Error::internal(format!("fragment {id} of table \"{}\" cannot be read", parent.name));
-        let place = parent.fragment_position(*id).ok_or_else(missing)?;
-        let mut sites = parent.fragments[place].replicas.clone();
-        sites.sort_by_key(|site| *site != copy.replica.site);
+        let parent_index = parent.fragment_position(*id).ok_or_else(missing)?;
+        let mut sites = parent.fragments[parent_index].replicas.clone();
+        sites.sort_by_key(|site| *site != checked_replica.replica.site);
         for site in sites {
-            if let Some(open) = self.open.get(&self.txn.node().sites.participant(site)?) {
-                let replica = route::replica(parent, place, site)?;
+            if let Some(open) = self.branches.get(&self.txn.node().sites.participant(site)?) {
+                let replica = route::replica(parent, parent_index, site)?;
                 return Ok(Some(ParentReplica { replica, branch: open.branch.clone() }));
             }
         }
@@ -275,38 +279,44 @@ impl<'t> Verifier<'t> {
     }
 
     /// Compares the replicas of a fragment with a reference replica, which has the most common digest.
-    async fn compare(&mut self, copies: Vec<CheckedReplica>) {
+    async fn compare(&mut self, replicas: Vec<CheckedReplica>) {
         let all = KeyRange::ALL;
-        let requests: Vec<_> =
-            copies.iter().map(|copy| copy.run_step(copy.branch.digest(&copy.replica, &all)).boxed()).collect();
+        let requests: Vec<_> = replicas
+            .iter()
+            .map(|checked_replica| {
+                checked_replica.run_step(checked_replica.branch.digest(&checked_replica.replica, &all)).boxed()
+            })
+            .collect();
         let mut digests: Vec<(&CheckedReplica, Digest)> = vec![];
-        for (copy, digest) in copies.iter().zip(join_all(requests).await) {
+        for (checked_replica, digest) in replicas.iter().zip(join_all(requests).await) {
             match digest {
-                Ok(digest) => digests.push((copy, digest)),
-                Err(error) => self.discard_unreadable(copy, &error),
+                Ok(digest) => digests.push((checked_replica, digest)),
+                Err(error) => self.discard_unreadable(checked_replica, &error),
             }
         }
-        let mut done: Vec<SiteId> = vec![];
-        while let Some((reference, digest, alike)) = most_common(&digests) {
-            let next = digests.iter().find(|(copy, d)| *d != digest && !done.contains(&copy.replica.site));
-            let Some((copy, other)) = next.map(|(copy, d)| (*copy, *d)) else { break };
-            match differences(reference, copy, [digest, other]).await {
-                Ok(found) => {
-                    done.push(copy.replica.site);
+        let mut compared_sites: Vec<SiteId> = vec![];
+        while let Some((reference, digest, match_count)) = most_common(&digests) {
+            let next = digests
+                .iter()
+                .find(|(checked_replica, d)| *d != digest && !compared_sites.contains(&checked_replica.replica.site));
+            let Some((checked_replica, other)) = next.map(|(checked_replica, d)| (*checked_replica, *d)) else { break };
+            match differences(reference, checked_replica, [digest, other]).await {
+                Ok(row_differences) => {
+                    compared_sites.push(checked_replica.replica.site);
                     let votes = match digests.len() {
                         ..=2 => String::new(),
-                        count => format!(", which matches {alike} of {count} replicas"),
+                        count => format!(", which matches {match_count} of {count} replicas"),
                     };
                     self.report_differences(
-                        copy,
-                        &found,
+                        checked_replica,
+                        &row_differences,
                         &format!("the replica on site \"{}\"{votes}", reference.site),
                     );
                 }
-                Err(failed) => {
-                    self.discard_unreadable(failed.at, &failed.error);
-                    let gone = failed.at.replica.site;
-                    digests.retain(|(copy, _)| copy.replica.site != gone);
+                Err(failure) => {
+                    self.discard_unreadable(failure.source, &failure.error);
+                    let failed_site = failure.source.replica.site;
+                    digests.retain(|(checked_replica, _)| checked_replica.replica.site != failed_site);
                 }
             }
         }
@@ -316,63 +326,69 @@ impl<'t> Verifier<'t> {
     }
 
     /// Reports how a replica differs from another.
-    fn report_differences(&mut self, copy: &CheckedReplica, found: &Differences, other: &str) {
-        let Differences { missing, extra, different, columns, is_unordered } = found;
+    fn report_differences(&mut self, checked_replica: &CheckedReplica, row_differences: &Differences, other: &str) {
+        let Differences { missing, extra, different, columns, is_unordered } = row_differences;
         if *is_unordered {
             let detail = format!(
                 "its checksum differs from that of {other}; the differing rows were not identified, because sites may sort \
 the key differently"
             );
-            self.report(copy, FindingKind::Different, None, None, detail);
+            self.report(checked_replica, FindingKind::Different, None, None, detail);
             return;
         }
         if missing.rows + extra.rows + different.rows == 0 {
             let detail = format!("its checksum differs from that of {other}, although all rows compare equal");
-            self.report(copy, FindingKind::Different, None, Some(0), detail);
+            self.report(checked_replica, FindingKind::Different, None, Some(0), detail);
         }
         if missing.rows > 0 {
-            self.report_rows(copy, FindingKind::Missing, missing, format!("in {other}"));
+            self.report_rows(checked_replica, FindingKind::Missing, missing, format!("in {other}"));
         }
         if extra.rows > 0 {
-            self.report_rows(copy, FindingKind::Extra, extra, format!("not in {other}"));
+            self.report_rows(checked_replica, FindingKind::Extra, extra, format!("not in {other}"));
         }
         if different.rows > 0 {
             let columns: Vec<&str> =
                 columns.iter().map(|position| self.table.columns[*position].name.as_str()).collect();
             let detail = format!("{} different in {other}", columns.join(", "));
-            self.report_rows(copy, FindingKind::Different, different, detail);
+            self.report_rows(checked_replica, FindingKind::Different, different, detail);
         }
     }
 
     /// Reports rows by their keys.
-    fn report_rows(&mut self, copy: &CheckedReplica, kind: FindingKind, tally: &Tally, detail: String) {
+    fn report_rows(
+        &mut self,
+        checked_replica: &CheckedReplica,
+        kind: FindingKind,
+        row_sample: &RowSample,
+        detail: String,
+    ) {
         let shown = |key: &Vec<Value>| truncate_for_display(self.table.describe(&self.table.key, key));
-        let mut keys: Vec<String> = tally.keys.iter().map(shown).collect();
-        if tally.rows > keys.len() as u64 {
+        let mut keys: Vec<String> = row_sample.keys.iter().map(shown).collect();
+        if row_sample.rows > keys.len() as u64 {
             keys.push("…".into());
         }
-        self.report(copy, kind, Some(keys.join(" ")), Some(tally.rows), detail);
+        self.report(checked_replica, kind, Some(keys.join(" ")), Some(row_sample.rows), detail);
     }
 
     /// Reports a replica that could not be read. Returns false, so that its rows are not compared.
-    fn report_unreadable(&mut self, copy: &CheckedReplica, error: &Error) -> bool {
+    fn report_unreadable(&mut self, checked_replica: &CheckedReplica, error: &Error) -> bool {
         let kind = match error.kind() {
             ErrorKind::SiteUnavailable => FindingKind::Unavailable,
             _ => FindingKind::Unreadable,
         };
-        self.report(copy, kind, None, None, copy::error_line(error));
+        self.report(checked_replica, kind, None, None, checked_replica::error_line(error));
         false
     }
 
     /// Reports an unreadable replica that was already counted as checked.
-    fn discard_unreadable(&mut self, copy: &CheckedReplica, error: &Error) {
-        self.report_unreadable(copy, error);
+    fn discard_unreadable(&mut self, checked_replica: &CheckedReplica, error: &Error) {
+        self.report_unreadable(checked_replica, error);
         self.summary.replicas -= 1;
     }
 
     fn report(
         &mut self,
-        copy: &CheckedReplica,
+        checked_replica: &CheckedReplica,
         kind: FindingKind,
         object: Option<String>,
         rows: Option<u64>,
@@ -380,8 +396,8 @@ the key differently"
     ) {
         self.findings.push(Finding {
             table: Some(self.table.name.clone()),
-            fragment: Some(copy.fragment.clone()),
-            site: copy.site.clone(),
+            fragment: Some(checked_replica.fragment.clone()),
+            site: checked_replica.site.clone(),
             kind,
             object,
             rows,
@@ -394,10 +410,10 @@ the key differently"
 fn most_common<'c>(digests: &[(&'c CheckedReplica, Digest)]) -> Option<(&'c CheckedReplica, Digest, usize)> {
     let count = |digest: &Digest| digests.iter().filter(|(_, d)| d == digest).count();
     let mut best: Option<(&CheckedReplica, Digest, usize)> = None;
-    for (copy, digest) in digests {
-        let alike = count(digest);
-        if best.is_none_or(|(_, _, most)| alike > most) {
-            best = Some((copy, *digest, alike));
+    for (checked_replica, digest) in digests {
+        let match_count = count(digest);
+        if best.is_none_or(|(_, _, best_count)| match_count > best_count) {
+            best = Some((checked_replica, *digest, match_count));
         }
     }
     best

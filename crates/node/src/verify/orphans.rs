@@ -20,33 +20,33 @@ pub(super) struct OrphanCandidates {
     node: Arc<NodeContext>,
     /// The sites to check, or `None` for all.
     scope: Option<BTreeSet<String>>,
-    seen: Instant,
+    first_listed_at: Instant,
     names: BTreeSet<(String, String)>,
 }
 
 impl OrphanCandidates {
     pub(super) async fn collect(node: Arc<NodeContext>, scope: Option<BTreeSet<String>>) -> Self {
-        let mut suspects = OrphanCandidates { node, scope, seen: Instant::now(), names: BTreeSet::new() };
-        suspects.names = suspects.list_in_doubt().await.iter().filter_map(orphan_key).collect();
-        suspects.seen = Instant::now();
-        suspects
+        let mut candidates = OrphanCandidates { node, scope, first_listed_at: Instant::now(), names: BTreeSet::new() };
+        candidates.names = candidates.list_in_doubt().await.iter().filter_map(orphan_key).collect();
+        candidates.first_listed_at = Instant::now();
+        candidates
     }
 
     async fn list_in_doubt(&self) -> Vec<InDoubt> {
-        let mut all = self.node.coordinator.in_doubt().await;
-        all.retain(|branch| self.scope.as_ref().is_none_or(|scope| scope.contains(&branch.site)));
-        all
+        let mut branches = self.node.coordinator.in_doubt().await;
+        branches.retain(|branch| self.scope.as_ref().is_none_or(|scope| scope.contains(&branch.site)));
+        branches
     }
 
     /// Takes the second listing and reports the candidates that remain.
     pub(super) async fn confirm(self) -> Vec<VerifyEvent> {
         if !self.names.is_empty() {
-            tokio::time::sleep_until(self.seen + RECHECK_DELAY).await;
+            tokio::time::sleep_until(self.first_listed_at + RECHECK_DELAY).await;
         }
         let mut findings = vec![];
         for branch in self.list_in_doubt().await {
             if let Some(problem) = &branch.problem {
-                findings.push(unlisted(branch.site.clone(), problem));
+                findings.push(listing_failed(branch.site.clone(), problem));
             } else if let Some(name) = orphan_key(&branch)
                 && self.names.contains(&name)
             {
@@ -76,7 +76,7 @@ resolve it"
     Finding { table: None, fragment: None, site, kind, object, rows: None, detail }
 }
 
-fn unlisted(site: String, problem: &str) -> Finding {
+fn listing_failed(site: String, problem: &str) -> Finding {
     let detail = format!("could not list its prepared transactions: {problem}");
     Finding { table: None, fragment: None, site, kind: FindingKind::Unavailable, object: None, rows: None, detail }
 }

@@ -20,10 +20,10 @@ over_engines!(
 const TOTAL: i32 = 3 * INITIAL_BALANCE;
 
 fn a_commit_reaches_all_participants_or_none(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
-    rig.accounts()?;
+    let rig = Rig::with_engines(engines)?;
+    rig.create_accounts()?;
     let node = rig.node();
-    rig.run().block_on(async {
+    rig.incarnation().block_on(async {
         for moves in [&[(0, -10), (1, 10)][..], &[(1, -20), (2, 20)], &[(0, -1), (1, -1), (2, 2)]] {
             let txn = node.begin(short_timeout_options());
             transfer(&*txn, moves).await?;
@@ -35,48 +35,51 @@ fn a_commit_reaches_all_participants_or_none(engines: [Engine; 2]) -> TestResult
         // A rollback to a savepoint undoes later writes on all participants.
         let txn = node.begin(short_timeout_options());
         transfer(&*txn, &[(0, -5), (2, 5)]).await?;
-        let mark = txn.savepoint();
+        let savepoint = txn.savepoint();
         transfer(&*txn, &[(0, -100), (1, 100)]).await?;
-        txn.rollback_to(mark);
+        txn.rollback_to(savepoint);
         txn.commit().await?;
         Ok::<_, atoll_model::Error>(())
     })?;
     assert_eq!(rig.balances()?, [INITIAL_BALANCE - 16, INITIAL_BALANCE - 11, INITIAL_BALANCE + 27]);
-    assert_eq!(rig.prepared()?, 0);
+    assert_eq!(rig.prepared_count()?, 0);
     Ok(())
 }
 
 /// Repeats a transfer, crashing the node one step later each time, until the transfer completes without a crash.
 fn crash_at_every_step(engines: [Engine; 2], moves: &'static [(i32, i32)]) -> TestResult {
-    let mut rig = Rig::of(engines)?;
-    rig.accounts()?;
+    let mut rig = Rig::with_engines(engines)?;
+    rig.create_accounts()?;
     let mut before = rig.balances()?;
     for step in 0.. {
-        let run = rig.run();
-        run.faults.arm(step);
-        let (node, cut) = (run.node.clone(), run.faults.clone());
-        let acknowledged = run.block_on(async move {
+        let incarnation = rig.incarnation();
+        incarnation.faults.crash_at(step);
+        let (node, faults) = (incarnation.node.clone(), incarnation.faults.clone());
+        let acknowledged = incarnation.block_on(async move {
             let txn = node.begin(long_lock_timeout());
-            let moving = async {
+            let pending_transfer = async {
                 transfer(&*txn, moves).await?;
                 txn.commit().await
             };
             tokio::select! {
-                outcome = moving => outcome.map(|_| true),
-                () = cut.reached() => Ok(false),
+                outcome = pending_transfer => outcome.map(|_| true),
+                () = faults.reached() => Ok(false),
             }
         })?;
-        let steps = run.faults.steps();
+        let steps = incarnation.faults.steps();
         // The transfer may finish before it reaches the step at which the crash is injected.
         let completed = acknowledged && steps.len() <= step;
-        rig.restart()?;
+        rig.restart_node()?;
         rig.wait_until_resolved()?;
         let after = rig.balances()?;
-        let moved: Vec<i32> = after.iter().zip(&before).map(|(a, b)| a - b).collect();
-        let mut all = vec![0; 3];
-        moves.iter().for_each(|(id, n)| all[*id as usize] += n);
-        let nothing = vec![0; 3];
-        assert!(moved == all || (!acknowledged && moved == nothing), "{moved:?} after {steps:?}");
+        let deltas: Vec<i32> = after.iter().zip(&before).map(|(a, b)| a - b).collect();
+        let mut committed_deltas = vec![0; 3];
+        moves.iter().for_each(|(id, n)| committed_deltas[*id as usize] += n);
+        let aborted_deltas = vec![0; 3];
+        assert!(
+            deltas == committed_deltas || (!acknowledged && deltas == aborted_deltas),
+            "{deltas:?} after {steps:?}"
+        );
         before = after;
         if completed {
             // Preparing, recording the decision and committing the branches take at least this many steps.
@@ -101,29 +104,29 @@ fn a_crash_at_any_step_with_three_participants(engines: [Engine; 2]) -> TestResu
 
 /// Crashes and restarts an external database server at each step of a commit.
 fn a_server_dies_at_any_step(engines: [Engine; 2]) -> TestResult {
-    let mut rig = Rig::of(engines)?;
-    rig.accounts()?;
+    let mut rig = Rig::with_engines(engines)?;
+    rig.create_accounts()?;
     for moves in [&[(0, -10), (1, 10)][..], &[(1, -10), (2, 10)]] {
         for step in 0..8 {
             let before = rig.balances()?;
-            let run = rig.run();
-            run.faults.pause_at(step);
-            let (node, cut) = (run.node.clone(), run.faults.clone());
-            let moving = run.spawn(async move {
+            let incarnation = rig.incarnation();
+            incarnation.faults.pause_at(step);
+            let (node, faults) = (incarnation.node.clone(), incarnation.faults.clone());
+            let pending_transfer = incarnation.spawn(async move {
                 let txn = node.begin(long_lock_timeout());
                 transfer(&*txn, moves).await?;
                 txn.commit().await
             });
-            let paused =
-                run.block_on(async { tokio::time::timeout(Duration::from_secs(2), cut.reached()).await.is_ok() });
+            let paused = incarnation
+                .block_on(async { tokio::time::timeout(Duration::from_secs(2), faults.reached()).await.is_ok() });
             if paused {
-                rig.crash(0);
-                rig.run().faults.resume();
+                rig.crash_database(0);
+                rig.incarnation().faults.resume();
                 std::thread::sleep(Duration::from_millis(100));
-                rig.start_again(0)?;
+                rig.restart_database(0)?;
             }
-            let outcome = rig.run().block_on(moving)?;
-            let steps = rig.run().faults.steps();
+            let outcome = rig.incarnation().block_on(pending_transfer)?;
+            let steps = rig.incarnation().faults.steps();
             rig.wait_until_resolved()?;
             let after = rig.balances()?;
             assert_eq!(after.iter().sum::<i32>(), TOTAL, "{steps:?}");
@@ -140,26 +143,26 @@ fn a_server_dies_at_any_step(engines: [Engine; 2]) -> TestResult {
 /// Once the commit decision is recorded, the commit is acknowledged after a timeout even if a site is down. Reads then
 /// fail instead of returning the old rows.
 fn acknowledges_decided_commit_while_site_is_down(engines: [Engine; 2]) -> TestResult {
-    let mut rig = Rig::of(engines)?;
-    rig.accounts()?;
+    let mut rig = Rig::with_engines(engines)?;
+    rig.create_accounts()?;
     rig.timeout = Duration::from_secs(2);
-    rig.restart()?;
+    rig.restart_node()?;
     rig.wait_until_resolved()?;
-    let run = rig.run();
-    run.faults.pause_before("before finish");
-    let (node, cut) = (run.node.clone(), run.faults.clone());
-    let moving = run.spawn(async move {
+    let incarnation = rig.incarnation();
+    incarnation.faults.pause_before("before finish");
+    let (node, faults) = (incarnation.node.clone(), incarnation.faults.clone());
+    let pending_transfer = incarnation.spawn(async move {
         let txn = node.begin(long_lock_timeout());
         transfer(&*txn, &[(0, -10), (1, 10)]).await?;
         txn.commit().await
     });
-    run.block_on(cut.reached());
-    rig.crash(0);
-    rig.run().faults.resume();
-    rig.run().block_on(moving)??;
+    incarnation.block_on(faults.reached());
+    rig.crash_database(0);
+    rig.incarnation().faults.resume();
+    rig.incarnation().block_on(pending_transfer)??;
     let read = rig.balances_now().map_err(|e| e.downcast::<atoll_model::Error>().map(|e| e.kind()).ok());
     assert_eq!(read.err(), Some(Some(ErrorKind::SiteUnavailable)));
-    rig.start_again(0)?;
+    rig.restart_database(0)?;
     rig.wait_until_resolved()?;
     assert_eq!(rig.balances()?, [INITIAL_BALANCE - 10, INITIAL_BALANCE + 10, INITIAL_BALANCE]);
     Ok(())
@@ -167,22 +170,22 @@ fn acknowledges_decided_commit_while_site_is_down(engines: [Engine; 2]) -> TestR
 
 /// Recovery ignores prepared transactions that this server did not create.
 fn recovery_ignores_foreign_prepared_transactions(engines: [Engine; 2]) -> TestResult {
-    let mut rig = Rig::of(engines)?;
-    rig.accounts()?;
-    let foreign = ["atoll_00000000deadbeef_1-1_7_3", "atoll_by_hand", "mine"];
-    for gid in foreign {
-        rig.control.block_on(rig.databases[0].prepare_foreign(gid))?;
+    let mut rig = Rig::with_engines(engines)?;
+    rig.create_accounts()?;
+    let foreign_gids = ["atoll_00000000deadbeef_1-1_7_3", "atoll_by_hand", "mine"];
+    for gid in foreign_gids {
+        rig.control_runtime.block_on(rig.databases[0].prepare_foreign(gid))?;
     }
-    rig.restart()?;
+    rig.restart_node()?;
     assert_eq!(rig.balances()?, [INITIAL_BALANCE; 3], "recovery has scanned the site by now");
-    assert_eq!(rig.control.block_on(rig.databases[0].all_prepared())?, 3);
+    assert_eq!(rig.control_runtime.block_on(rig.databases[0].total_prepared_count())?, 3);
     Ok(())
 }
 
 #[test]
 fn error_names_max_prepared_transactions_when_disabled() -> TestResult {
-    let rig = Rig::with(&["max_prepared_transactions=50"], &["max_prepared_transactions=0"])?;
-    let rejection = rig.accounts().err().and_then(|e| e.downcast::<atoll_model::Error>().ok());
+    let rig = Rig::with_postgres_settings(&["max_prepared_transactions=50"], &["max_prepared_transactions=0"])?;
+    let rejection = rig.create_accounts().err().and_then(|e| e.downcast::<atoll_model::Error>().ok());
     let rejection = rejection.ok_or("creating a fragment on a site without prepared transactions must fail")?;
     assert_eq!(rejection.kind(), ErrorKind::NotInPrerequisiteState);
     assert!(rejection.message().contains("\"pb\""), "{rejection}");
@@ -193,7 +196,7 @@ fn error_names_max_prepared_transactions_when_disabled() -> TestResult {
     );
     // Transactions on the other sites still work.
     let node = rig.node();
-    rig.run().block_on(async {
+    rig.incarnation().block_on(async {
         let txn = node.begin(short_timeout_options());
         fixture::insert(&*txn, "accounts", vec![account(0, 1), account(1, 1)]).await?;
         txn.commit().await
@@ -203,10 +206,10 @@ fn error_names_max_prepared_transactions_when_disabled() -> TestResult {
 }
 
 fn rejects_write_to_uncommitted_site(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
+    let rig = Rig::with_engines(engines)?;
     let url = rig.databases[0].url();
     let node = rig.node();
-    let outcome = rig.run().block_on(async {
+    let outcome = rig.incarnation().block_on(async {
         let txn = node.begin(short_timeout_options());
         txn.apply(create_site("pc", Some(url))).await?;
         txn.apply(CatalogCommand::CreateTable(Box::new(accounts("t")))).await?;

@@ -14,21 +14,21 @@ use std::time::{Duration, Instant};
 
 /// The engine of the members.
 #[derive(Clone, Copy, PartialEq)]
-enum Members {
+enum MemberEngine {
     Embedded,
-    Of(Engine),
+    External(Engine),
 }
 
 /// Creates account 0 on the home site, and accounts 1 and 4 in a group of `m1` (the leader), `m2` and `m3`. Members
 /// that share a server use separate schemas.
-fn rig(members: Members) -> TestResult<Rig> {
+fn rig_with_group(members: MemberEngine) -> TestResult<Rig> {
     let rig = match members {
-        Members::Embedded => Rig::embedded()?,
-        Members::Of(engine) => Rig::of([engine; 2])?,
+        MemberEngine::Embedded => Rig::embedded()?,
+        MemberEngine::External(engine) => Rig::with_engines([engine; 2])?,
     };
     for (name, server) in [("m1", 0), ("m2", 1), ("m3", 1)] {
         let mut command = create_site(name, rig.databases.get(server).map(|database| database.url()));
-        if let (CatalogCommand::CreateSite { options, .. }, Members::Of(_)) = (&mut command, members) {
+        if let (CatalogCommand::CreateSite { options, .. }, MemberEngine::External(_)) = (&mut command, members) {
             options.insert("schema".into(), format!("atoll_{name}"));
         }
         rig.ddl(command)?;
@@ -38,7 +38,7 @@ fn rig(members: Members) -> TestResult<Rig> {
     rig.ddl(CatalogCommand::CreateTable(Box::new(NewTable { sites: vec![], ..accounts("accounts") })))?;
     rig.ddl(list_fragment("accounts", "accounts_home", &["home"], "home"))?;
     rig.ddl(list_fragment("accounts", "accounts_g", &["pa"], "g"))?;
-    rig.run().block_on(async {
+    rig.incarnation().block_on(async {
         let txn = rig.node().begin(long_lock_timeout());
         fixture::insert(&*txn, "accounts", [0, 1, 4].map(|id| account(id, INITIAL_BALANCE)).into()).await?;
         txn.commit().await
@@ -52,18 +52,18 @@ async fn run_transfer(node: Arc<Node>, isolation: Isolation, moves: &[(i32, i32)
     txn.commit().await.map(drop)
 }
 
-fn assert_members_agree(run: &Run) -> TestResult {
-    let verified: Vec<VerifyEvent> =
-        run.block_on(run.node.maintenance().verify(Some(vec!["accounts".into()])).try_collect())?;
-    assert!(matches!(verified.as_slice(), [VerifyEvent::Table(_)]), "{verified:?}");
+fn assert_members_agree(incarnation: &NodeIncarnation) -> TestResult {
+    let events: Vec<VerifyEvent> =
+        incarnation.block_on(incarnation.node.maintenance().verify(Some(vec!["accounts".into()])).try_collect())?;
+    assert!(matches!(events.as_slice(), [VerifyEvent::Table(_)]), "{events:?}");
     Ok(())
 }
 
-fn crash_at_every_step(members: Members) -> TestResult {
-    let mut rig = rig(members)?;
+fn crash_at_every_step(members: MemberEngine) -> TestResult {
+    let mut rig = rig_with_group(members)?;
     // Cover a commit within the group, one across two participants, and a serializable one, which is prepared on the
     // leader.
-    for (isolation, moves, all) in [
+    for (isolation, moves, committed_deltas) in [
         (Isolation::ReadCommitted, [(1, -1), (4, 1)], [0, -1, 1]),
         (Isolation::ReadCommitted, [(0, -1), (1, 1)], [-1, 1, 0]),
         (Isolation::Serializable, [(1, -1), (4, 1)], [0, -1, 1]),
@@ -71,22 +71,22 @@ fn crash_at_every_step(members: Members) -> TestResult {
         let (mut step, mut acknowledged_steps) = (0, 0);
         // Continue past the acknowledgement, because the three appliers commit after it.
         while acknowledged_steps < 6 {
-            let (before, run) = (rig.balances()?, rig.run());
-            run.faults.arm(step);
-            let acknowledged = run.block_on(async {
-                let mut reached = std::pin::pin!(run.faults.reached());
+            let (before, incarnation) = (rig.balances()?, rig.incarnation());
+            incarnation.faults.crash_at(step);
+            let acknowledged = incarnation.block_on(async {
+                let mut fault_reached = std::pin::pin!(incarnation.faults.reached());
                 tokio::select! {
-                    outcome = run_transfer(run.node.clone(), isolation, &moves) => outcome?,
-                    () = &mut reached => return Ok::<_, atoll_model::Error>(false),
+                    outcome = run_transfer(incarnation.node.clone(), isolation, &moves) => outcome?,
+                    () = &mut fault_reached => return Ok::<_, atoll_model::Error>(false),
                 }
-                reached.await;
+                fault_reached.await;
                 Ok(true)
             })?;
-            let steps = run.faults.steps();
-            rig.restart()?;
-            let moved: Vec<i32> = rig.balances()?.iter().zip(&before).map(|(a, b)| a - b).collect();
-            assert!(moved == all || (!acknowledged && moved == [0; 3]), "{moved:?} after {steps:?}");
-            assert_members_agree(rig.run())?;
+            let steps = incarnation.faults.steps();
+            rig.restart_node()?;
+            let deltas: Vec<i32> = rig.balances()?.iter().zip(&before).map(|(a, b)| a - b).collect();
+            assert!(deltas == committed_deltas || (!acknowledged && deltas == [0; 3]), "{deltas:?} after {steps:?}");
+            assert_members_agree(rig.incarnation())?;
             (step, acknowledged_steps) = (step + 1, acknowledged_steps + usize::from(acknowledged));
         }
     }
@@ -95,38 +95,38 @@ fn crash_at_every_step(members: Members) -> TestResult {
 
 #[test]
 fn survives_crash_at_any_step_with_embedded_members() -> TestResult {
-    crash_at_every_step(Members::Embedded)
+    crash_at_every_step(MemberEngine::Embedded)
 }
 
 #[test]
 fn survives_crash_at_any_step_with_postgres_members() -> TestResult {
-    crash_at_every_step(Members::Of(Engine::Postgres))
+    crash_at_every_step(MemberEngine::External(Engine::Postgres))
 }
 
 #[test]
 fn survives_crash_at_any_step_with_mariadb_members() -> TestResult {
-    crash_at_every_step(Members::Of(Engine::Maria))
+    crash_at_every_step(MemberEngine::External(Engine::Maria))
 }
 
 /// The first transaction loses its connection to the leader while its log entry is in flight. The second transaction
 /// then acquires the row lock and reads the old row.
 #[test]
 fn no_lost_update_when_connection_loses_its_locks() -> TestResult {
-    let rig = rig(Members::Of(Engine::Postgres))?;
-    let (run, isolation) = (rig.run(), Isolation::ReadCommitted);
-    let first = run.node.begin(long_lock_timeout());
-    run.block_on(transfer(&*first, &[(1, 1)]))?;
-    run.faults.pause_at(0);
-    let first = run.spawn(async move { first.commit().await });
+    let rig = rig_with_group(MemberEngine::External(Engine::Postgres))?;
+    let (incarnation, isolation) = (rig.incarnation(), Isolation::ReadCommitted);
+    let first = incarnation.node.begin(long_lock_timeout());
+    incarnation.block_on(transfer(&*first, &[(1, 1)]))?;
+    incarnation.faults.pause_at(0);
+    let first = incarnation.spawn(async move { first.commit().await });
     // Find the transaction's backend: the only one that has written to two tables (the row and the commit marker).
     // Preparing a statement also takes the table lock, but execution follows immediately, so require some idle time.
     let kill = "SELECT count(pg_terminate_backend(pid)) FROM (\
         SELECT pid FROM pg_stat_activity JOIN pg_locks USING (pid) JOIN pg_class c ON c.oid = relation \
         WHERE state = 'idle in transaction' AND state_change < now() - interval '300 ms' \
         AND mode = 'RowExclusiveLock' AND relkind = 'r' GROUP BY pid HAVING count(*) = 2) marked";
-    let killed = rig.control.block_on(async {
+    let killed = rig.control_runtime.block_on(async {
         for _ in 0..3000 {
-            match rig.databases[0].number(kill).await? {
+            match rig.databases[0].query_number(kill).await? {
                 0 => tokio::time::sleep(Duration::from_millis(10)).await,
                 killed => return Ok(killed),
             }
@@ -134,35 +134,35 @@ fn no_lost_update_when_connection_loses_its_locks() -> TestResult {
         TestResult::Ok(0)
     })?;
     assert_eq!(killed, 1);
-    let second = run.node.begin(long_lock_timeout());
-    run.block_on(transfer(&*second, &[(1, 10)]))?;
-    let second = run.spawn(async move { second.commit().await });
-    run.block_on(async { tokio::time::sleep(Duration::from_millis(100)).await });
-    run.faults.resume();
-    run.block_on(first)??;
-    assert_eq!(run.block_on(second)?.map_err(|error| error.kind()), Err(ErrorKind::SerializationFailure));
-    run.block_on(run_transfer(run.node.clone(), isolation, &[(1, 10)]))?;
+    let second = incarnation.node.begin(long_lock_timeout());
+    incarnation.block_on(transfer(&*second, &[(1, 10)]))?;
+    let second = incarnation.spawn(async move { second.commit().await });
+    incarnation.block_on(async { tokio::time::sleep(Duration::from_millis(100)).await });
+    incarnation.faults.resume();
+    incarnation.block_on(first)??;
+    assert_eq!(incarnation.block_on(second)?.map_err(|error| error.kind()), Err(ErrorKind::SerializationFailure));
+    incarnation.block_on(run_transfer(incarnation.node.clone(), isolation, &[(1, 10)]))?;
     assert_eq!(rig.balances()?, [INITIAL_BALANCE, INITIAL_BALANCE + 11, INITIAL_BALANCE]);
-    assert_members_agree(run)
+    assert_members_agree(incarnation)
 }
 
 /// Starts a second node on a copy of the data directory, and checks that the original node, which is still running, can
 /// no longer commit.
 fn check_replaced_driver_is_fenced(engine: Engine) -> TestResult {
-    let rig = rig(Members::Of(engine))?;
-    let (old, isolation) = (rig.run(), Isolation::ReadCommitted);
-    let late = old.node.begin(long_lock_timeout());
-    old.block_on(transfer(&*late, &[(1, 100)]))?;
-    let (_directory, new) = rig.start_on_copied_directory()?;
-    new.block_on(run_transfer(new.node.clone(), isolation, &[(4, 1)]))?;
-    assert!(old.block_on(late.commit()).is_err());
-    new.block_on(run_transfer(new.node.clone(), isolation, &[(1, -1)]))?;
+    let rig = rig_with_group(MemberEngine::External(engine))?;
+    let (old_incarnation, isolation) = (rig.incarnation(), Isolation::ReadCommitted);
+    let fenced_txn = old_incarnation.node.begin(long_lock_timeout());
+    old_incarnation.block_on(transfer(&*fenced_txn, &[(1, 100)]))?;
+    let (_directory, new_incarnation) = rig.start_on_copied_directory()?;
+    new_incarnation.block_on(run_transfer(new_incarnation.node.clone(), isolation, &[(4, 1)]))?;
+    assert!(old_incarnation.block_on(fenced_txn.commit()).is_err());
+    new_incarnation.block_on(run_transfer(new_incarnation.node.clone(), isolation, &[(1, -1)]))?;
     assert_eq!(
-        new.block_on(async { balances(&*new.node.begin(long_lock_timeout())).await })?,
+        new_incarnation.block_on(async { balances(&*new_incarnation.node.begin(long_lock_timeout())).await })?,
         [INITIAL_BALANCE, INITIAL_BALANCE - 1, INITIAL_BALANCE + 1]
     );
-    assert_members_agree(&new)?;
-    new.crash();
+    assert_members_agree(&new_incarnation)?;
+    new_incarnation.crash();
     Ok(())
 }
 
@@ -178,11 +178,11 @@ fn replaced_driver_is_fenced_on_mariadb() -> TestResult {
 
 #[test]
 fn group_stays_closed_when_all_members_are_marked_stale() -> TestResult {
-    let mut rig = rig(Members::Embedded)?;
-    rig.run().mark_group_members_stale()?;
-    rig.restart()?;
+    let mut rig = rig_with_group(MemberEngine::Embedded)?;
+    rig.incarnation().mark_group_members_stale()?;
+    rig.restart_node()?;
     let is_reported = || {
-        let groups = rig.run().block_on(rig.node().views().groups());
+        let groups = rig.incarnation().block_on(rig.node().views().groups());
         groups
             .iter()
             .filter_map(|group| group.problem.as_ref())
@@ -190,7 +190,7 @@ fn group_stays_closed_when_all_members_are_marked_stale() -> TestResult {
     };
     let deadline = Instant::now() + Duration::from_secs(30);
     while !is_reported() {
-        assert!(Instant::now() < deadline, "{:?}", rig.run().block_on(rig.node().views().groups()));
+        assert!(Instant::now() < deadline, "{:?}", rig.incarnation().block_on(rig.node().views().groups()));
         std::thread::sleep(Duration::from_millis(20));
     }
     Ok(())
@@ -210,16 +210,16 @@ fn is_in_use(outcome: TestResult) -> bool {
 /// A site stores a fragment under its ID, so purging the old replica would delete the new one.
 #[test]
 fn rejects_replica_on_site_with_pending_purge_of_same_fragment() -> TestResult {
-    let rig = rig(Members::Embedded)?;
+    let rig = rig_with_group(MemberEngine::Embedded)?;
     let move_to = |site: &str| {
-        let order = MoveRequest {
+        let request = MoveRequest {
             table: "accounts".into(),
             fragment: "accounts_g".into(),
             from: None,
             to: site.into(),
             wait: true,
         };
-        TestResult::Ok(rig.run().block_on(rig.node().maintenance().move_fragment(order))?)
+        TestResult::Ok(rig.incarnation().block_on(rig.node().maintenance().move_fragment(request))?)
     };
     let eventually = |attempt: &dyn Fn() -> TestResult| {
         (0..200).any(|_| attempt().inspect_err(|_| std::thread::sleep(Duration::from_millis(50))).is_ok())
@@ -227,21 +227,22 @@ fn rejects_replica_on_site_with_pending_purge_of_same_fragment() -> TestResult {
     rig.ddl(create_site("m4", None))?;
 
     // While an older transaction is open, nothing is purged.
-    let older = rig.node().begin(long_lock_timeout());
+    let older_txn = rig.node().begin(long_lock_timeout());
     move_to("m4")?;
     assert!(is_in_use(set_members(&rig, "m4, m2, m3")));
-    older.rollback();
+    older_txn.rollback();
     assert!(eventually(&|| move_to("g")));
 
     // The membership change and the move are in one transaction, so the change cannot have finished.
     assert!(eventually(&|| {
-        rig.run().block_on(async {
+        rig.incarnation().block_on(async {
             let (txn, changes) =
                 (rig.node().begin(long_lock_timeout()), vec![OptionChange::Set("members".into(), "m1, m2, m4".into())]);
             txn.apply(CatalogCommand::AlterSite { name: "g".into(), changes }).await?;
             let (table, fragment) = ("accounts".into(), "accounts_g".into());
-            let moved = txn.apply(CatalogCommand::BeginMove { table, fragment, from: None, to: "m3".into() }).await;
-            assert!(is_in_use(moved.map_err(Into::into)));
+            let move_result =
+                txn.apply(CatalogCommand::BeginMove { table, fragment, from: None, to: "m3".into() }).await;
+            assert!(is_in_use(move_result.map_err(Into::into)));
             Ok(txn.commit().await.map(drop)?)
         })
     }));
@@ -253,11 +254,11 @@ fn rejects_replica_on_site_with_pending_purge_of_same_fragment() -> TestResult {
 
 #[test]
 fn equal_keys_with_different_bytes_are_one_key() -> TestResult {
-    let rig = rig(Members::Embedded)?;
+    let rig = rig_with_group(MemberEngine::Embedded)?;
     let mut table = fixture::table("f", "id int key");
     (table.sites, table.columns[0].ty) = (vec!["g".into()], SqlType::Float8);
     rig.ddl(CatalogCommand::CreateTable(Box::new(table)))?;
-    rig.run().block_on(async {
+    rig.incarnation().block_on(async {
         let txn = rig.node().begin(long_lock_timeout());
         for key in [f64::NAN, 0.0] {
             fixture::insert(&*txn, "f", vec![vec![Value::Float8(key)]]).await?;
@@ -265,5 +266,5 @@ fn equal_keys_with_different_bytes_are_one_key() -> TestResult {
         }
         txn.commit().await
     })?;
-    assert_members_agree(rig.run())
+    assert_members_agree(rig.incarnation())
 }

@@ -2,14 +2,14 @@
 
 mod adoption;
 mod atomic;
-mod definitions;
+mod ddl;
 mod fixture;
 mod groups;
 mod leaderless;
 mod money;
 mod moves;
 mod rig;
-mod site_definitions;
+mod site_ddl;
 mod transactions;
 mod verify;
 mod writes;

@@ -22,7 +22,7 @@ over_engines!(
     stale_replica_catches_up,
 );
 
-fn order(fragment: &str, to: &str) -> MoveRequest {
+fn move_request(fragment: &str, to: &str) -> MoveRequest {
     MoveRequest { table: "t".into(), fragment: fragment.into(), from: None, to: to.into(), wait: true }
 }
 
@@ -31,14 +31,14 @@ fn row(id: i32, n: i32, u: i32) -> Vec<Value> {
     vec![int(id), text("a"), int(n), int(u)]
 }
 
-fn definition(sites: &[&str]) -> atoll_model::NewTable {
+fn table_definition(sites: &[&str]) -> atoll_model::NewTable {
     let mut new = by_list(table("t", "id int key, region text, n int, u int"), "region");
     new.sites = sites.iter().map(|s| (*s).to_string()).collect();
     new
 }
 
 /// Reads the rows of a table from any replica, as `id: (n, u)`.
-async fn stored(node: &Arc<Node>, name: &str) -> Result<BTreeMap<i32, (i32, i32)>, Error> {
+async fn read_rows(node: &Arc<Node>, name: &str) -> Result<BTreeMap<i32, (i32, i32)>, Error> {
     let txn = node.begin(long_lock_timeout());
     txn.begin_statement().await?;
     let rows = fixture::rows(&*txn, name).await?;
@@ -63,7 +63,7 @@ fn is_retryable(error: &Error) -> bool {
 struct Writer {
     node: Arc<Node>,
     /// The writer's keys are congruent to this number modulo 3.
-    number: i32,
+    writer_index: i32,
     isolation: Isolation,
     rows: BTreeMap<i32, (i32, i32)>,
     commits: usize,
@@ -71,10 +71,10 @@ struct Writer {
 
 impl Writer {
     async fn run(mut self, stop: Arc<AtomicBool>) -> Result<Self, Error> {
-        let mut seed = 12345_u64 + self.number as u64;
+        let mut seed = 12345_u64 + self.writer_index as u64;
         while !stop.load(Ordering::Relaxed) {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            match self.once((seed >> 33) as i32).await {
+            match self.run_transaction((seed >> 33) as i32).await {
                 Ok(rows) => {
                     self.rows = rows;
                     self.commits += 1;
@@ -89,13 +89,15 @@ impl Writer {
     }
 
     /// Inserts, deletes or updates a row, or swaps the unique values of two rows.
-    async fn once(&self, random: i32) -> Result<BTreeMap<i32, (i32, i32)>, Error> {
+    async fn run_transaction(&self, random: i32) -> Result<BTreeMap<i32, (i32, i32)>, Error> {
         let mut rows = self.rows.clone();
-        let id = (random.rem_euclid(400)) * 3 + self.number;
+        let id = (random.rem_euclid(400)) * 3 + self.writer_index;
         let mut changes = vec![];
         match (rows.get(&id).copied(), random.rem_euclid(4)) {
             (None, _) => {
-                let u = rows.values().map(|(_, u)| *u).max().unwrap_or(0).max(self.number) / 3 * 3 + 3 + self.number;
+                let u = rows.values().map(|(_, u)| *u).max().unwrap_or(0).max(self.writer_index) / 3 * 3
+                    + 3
+                    + self.writer_index;
                 rows.insert(id, (random, u));
                 changes.push(RowChange::Insert(row(id, random, u)));
             }
@@ -125,7 +127,7 @@ impl Writer {
             })
             .collect();
         if !keys.is_empty() {
-            let fragment = FragmentRef { table: t.clone(), at: 0 };
+            let fragment = FragmentRef { table: t.clone(), position: 0 };
             let locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
             assert!(locked.iter().all(|l| l.row.is_some()), "a row is lost: {keys:?}");
         }
@@ -135,36 +137,36 @@ impl Writer {
     }
 }
 
-fn writers(
-    run: &Run,
-    first: &BTreeMap<i32, (i32, i32)>,
+fn start_writers(
+    incarnation: &NodeIncarnation,
+    initial_rows: &BTreeMap<i32, (i32, i32)>,
     stop: &Arc<AtomicBool>,
 ) -> Vec<tokio::task::JoinHandle<Result<Writer, Error>>> {
-    let writer = |number: i32| {
-        let rows = first.iter().filter(|(id, _)| **id % 3 == number).map(|(id, v)| (*id, *v)).collect();
-        let isolation = if number == 2 { Isolation::RepeatableRead } else { Isolation::ReadCommitted };
-        let writer = Writer { node: run.node.clone(), number, isolation, rows, commits: 0 };
-        run.spawn(writer.run(stop.clone()))
+    let writer = |writer_index: i32| {
+        let rows = initial_rows.iter().filter(|(id, _)| **id % 3 == writer_index).map(|(id, v)| (*id, *v)).collect();
+        let isolation = if writer_index == 2 { Isolation::RepeatableRead } else { Isolation::ReadCommitted };
+        let writer = Writer { node: incarnation.node.clone(), writer_index, isolation, rows, commits: 0 };
+        incarnation.spawn(writer.run(stop.clone()))
     };
     (0..3).map(writer).collect()
 }
 
-fn join(
+fn join_writers(
     rig: &Rig,
     tasks: Vec<tokio::task::JoinHandle<Result<Writer, Error>>>,
 ) -> TestResult<BTreeMap<i32, (i32, i32)>> {
-    let mut all = BTreeMap::new();
+    let mut expected_rows = BTreeMap::new();
     for task in tasks {
-        let writer = rig.run().block_on(task)??;
-        assert!(writer.commits > 0, "writer {} has written nothing", writer.number);
-        all.extend(writer.rows);
+        let writer = rig.incarnation().block_on(task)??;
+        assert!(writer.commits > 0, "writer {} has written nothing", writer.writer_index);
+        expected_rows.extend(writer.rows);
     }
-    Ok(all)
+    Ok(expected_rows)
 }
 
 /// Creates and fills a table with a single fragment on `pa`.
-fn filled(rig: &Rig, rows: i32) -> TestResult<BTreeMap<i32, (i32, i32)>> {
-    rig.ddl(CatalogCommand::CreateTable(Box::new(definition(&["home", "pa", "pb"]))))?;
+fn create_and_fill_table(rig: &Rig, rows: i32) -> TestResult<BTreeMap<i32, (i32, i32)>> {
+    rig.ddl(CatalogCommand::CreateTable(Box::new(table_definition(&["home", "pa", "pb"]))))?;
     rig.ddl(list_fragment("t", "t_a", &["a"], "pa"))?;
     rig.ddl(CatalogCommand::CreateIndex { table: "t".into(), index: index(&["u"], true) })?;
     fill(rig, rows)
@@ -172,7 +174,7 @@ fn filled(rig: &Rig, rows: i32) -> TestResult<BTreeMap<i32, (i32, i32)>> {
 
 fn fill(rig: &Rig, rows: i32) -> TestResult<BTreeMap<i32, (i32, i32)>> {
     let node = rig.node().clone();
-    rig.run().block_on(async {
+    rig.incarnation().block_on(async {
         for from in (0..rows).step_by(200) {
             let txn = node.begin(long_lock_timeout());
             fixture::insert(&*txn, "t", (from..rows.min(from + 200)).map(|id| row(id, id, id)).collect()).await?;
@@ -182,46 +184,46 @@ fn fill(rig: &Rig, rows: i32) -> TestResult<BTreeMap<i32, (i32, i32)>> {
     })
 }
 
-fn sites_of(node: &Node) -> Vec<String> {
+fn replica_sites(node: &Node) -> Vec<String> {
     let catalog = node.catalog();
     let fragment = &catalog.table("t").expect("the table exists").fragments[0];
     fragment.replicas.iter().map(|s| catalog.sites[s].name.clone()).collect()
 }
 
 fn move_with_concurrent_writers_preserves_rows(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
-    let first = filled(&rig, 1200)?;
+    let rig = Rig::with_engines(engines)?;
+    let initial_rows = create_and_fill_table(&rig, 1200)?;
     let stop = Arc::<AtomicBool>::default();
-    let tasks = writers(rig.run(), &first, &stop);
+    let tasks = start_writers(rig.incarnation(), &initial_rows, &stop);
     for to in ["pb", "home", "pa"] {
         let node = rig.node().clone();
-        rig.run().block_on(async move { node.maintenance().move_fragment(order("t_a", to)).await })?;
-        assert_eq!(sites_of(rig.node()), [to]);
+        rig.incarnation().block_on(async move { node.maintenance().move_fragment(move_request("t_a", to)).await })?;
+        assert_eq!(replica_sites(rig.node()), [to]);
         std::thread::sleep(Duration::from_millis(100));
     }
     stop.store(true, Ordering::Relaxed);
-    let expected = join(&rig, tasks)?;
+    let expected = join_writers(&rig, tasks)?;
     rig.wait_until_resolved()?;
     let node = rig.node().clone();
-    let found = rig.run().block_on(async move { stored(&node, "t").await })?;
-    assert_eq!(found, expected);
-    let ended = ready_value(rig.node().views().moves());
-    assert_eq!(ended.iter().filter(|m| m.state == "done").count(), 3, "{ended:?}");
+    let actual_rows = rig.incarnation().block_on(async move { read_rows(&node, "t").await })?;
+    assert_eq!(actual_rows, expected);
+    let move_statuses = ready_value(rig.node().views().moves());
+    assert_eq!(move_statuses.iter().filter(|m| m.state == "done").count(), 3, "{move_statuses:?}");
     // The old replicas on the other sites are purged.
     let deadline = Instant::now() + Duration::from_secs(20);
-    while rig.control.block_on(rig.databases[1].tables())? > 0 {
+    while rig.control_runtime.block_on(rig.databases[1].replica_table_count())? > 0 {
         assert!(Instant::now() < deadline, "the old replica was not purged");
         std::thread::sleep(Duration::from_millis(100));
     }
     Ok(())
 }
 
-fn wait_until(what: &str, mut done: impl FnMut() -> bool) -> TestResult {
+fn wait_until(description: &str, mut done: impl FnMut() -> bool) -> TestResult {
     // The backfill's backoff grows to ten seconds, and the machine may be busy.
     let deadline = Instant::now() + Duration::from_secs(180);
     while !done() {
         if Instant::now() > deadline {
-            return Err(format!("timed out waiting until {what}").into());
+            return Err(format!("timed out waiting until {description}").into());
         }
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -231,143 +233,143 @@ fn wait_until(what: &str, mut done: impl FnMut() -> bool) -> TestResult {
 /// Starts a move and waits until some rows are copied.
 fn begin_move(rig: &Rig) -> TestResult {
     let node = rig.node().clone();
-    rig.run().block_on(async move {
-        node.maintenance().move_fragment(MoveRequest { wait: false, ..order("t_a", "pb") }).await
+    rig.incarnation().block_on(async move {
+        node.maintenance().move_fragment(MoveRequest { wait: false, ..move_request("t_a", "pb") }).await
     })?;
     wait_until("some rows are copied", || ready_value(rig.node().views().moves()).iter().any(|m| m.rows_written > 0))
 }
 
 fn move_resumes_after_crash(engines: [Engine; 2]) -> TestResult {
-    let mut rig = Rig::of(engines)?;
-    let first = filled(&rig, 3000)?;
+    let mut rig = Rig::with_engines(engines)?;
+    let initial_rows = create_and_fill_table(&rig, 3000)?;
     begin_move(&rig)?;
-    rig.restart()?;
-    wait_until("the replica serves", || sites_of(rig.node()) == ["pb"])?;
+    rig.restart_node()?;
+    wait_until("the replica serves", || replica_sites(rig.node()) == ["pb"])?;
     let node = rig.node().clone();
-    let found = rig.run().block_on(async move { stored(&node, "t").await })?;
-    assert_eq!(found, first);
-    let again = ready_value(rig.node().views().moves());
-    assert!(again.iter().all(|m| m.state == "done"), "{again:?}");
+    let actual_rows = rig.incarnation().block_on(async move { read_rows(&node, "t").await })?;
+    assert_eq!(actual_rows, initial_rows);
+    let move_statuses = ready_value(rig.node().views().moves());
+    assert!(move_statuses.iter().all(|m| m.state == "done"), "{move_statuses:?}");
     Ok(())
 }
 
 fn move_waits_while_target_site_is_down(engines: [Engine; 2]) -> TestResult {
-    let mut rig = Rig::of(engines)?;
-    let first = filled(&rig, 3000)?;
+    let mut rig = Rig::with_engines(engines)?;
+    let initial_rows = create_and_fill_table(&rig, 3000)?;
     begin_move(&rig)?;
-    rig.crash(1);
+    rig.crash_database(1);
     // The new replica's site is down, so it is marked stale and writes can continue.
     let stop = Arc::<AtomicBool>::default();
-    let tasks = writers(rig.run(), &first, &stop);
+    let tasks = start_writers(rig.incarnation(), &initial_rows, &stop);
     wait_until("the replica is marked stale", || {
         ready_value(rig.node().views().moves()).iter().any(|m| m.state == "waiting for the site")
     })?;
     std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(sites_of(rig.node()), ["pa"]);
-    rig.start_again(1)?;
-    wait_until("the replica serves", || sites_of(rig.node()) == ["pb"])?;
+    assert_eq!(replica_sites(rig.node()), ["pa"]);
+    rig.restart_database(1)?;
+    wait_until("the replica serves", || replica_sites(rig.node()) == ["pb"])?;
     stop.store(true, Ordering::Relaxed);
-    let expected = join(&rig, tasks)?;
+    let expected = join_writers(&rig, tasks)?;
     rig.wait_until_resolved()?;
     let node = rig.node().clone();
-    let found = rig.run().block_on(async move { stored(&node, "t").await })?;
-    assert_eq!(found, expected);
+    let actual_rows = rig.incarnation().block_on(async move { read_rows(&node, "t").await })?;
+    assert_eq!(actual_rows, expected);
     Ok(())
 }
 
 fn stale_replica_catches_up(engines: [Engine; 2]) -> TestResult {
-    let mut rig = Rig::of(engines)?;
-    let mut new = fully_replicated(definition(&["pa", "pb"]));
+    let mut rig = Rig::with_engines(engines)?;
+    let mut new = fully_replicated(table_definition(&["pa", "pb"]));
     new.on_replica_down = OnReplicaDown::CatchUp;
     new.uniques.push(index(&["u"], true));
     rig.ddl(CatalogCommand::CreateTable(Box::new(new)))?;
-    let first = fill(&rig, 1200)?;
-    rig.crash(0);
+    let initial_rows = fill(&rig, 1200)?;
+    rig.crash_database(0);
     let stop = Arc::<AtomicBool>::default();
-    let tasks = writers(rig.run(), &first, &stop);
-    wait_until("the replica is marked stale", || sites_of(rig.node()) == ["pb"])?;
+    let tasks = start_writers(rig.incarnation(), &initial_rows, &stop);
+    wait_until("the replica is marked stale", || replica_sites(rig.node()) == ["pb"])?;
     std::thread::sleep(Duration::from_millis(500));
     // The table's schema cannot be changed while one of its replicas is stale.
-    let rejected = rig.ddl(CatalogCommand::CreateIndex { table: "t".into(), index: index(&["n"], false) });
-    let rejected = rejected.err().and_then(|e| e.downcast::<Error>().ok()).map(|e| e.kind());
-    assert_eq!(rejected, Some(ErrorKind::NotInPrerequisiteState));
-    rig.start_again(0)?;
-    wait_until("both replicas serve", || sites_of(rig.node()).len() == 2)?;
+    let rejection = rig.ddl(CatalogCommand::CreateIndex { table: "t".into(), index: index(&["n"], false) });
+    let rejection = rejection.err().and_then(|e| e.downcast::<Error>().ok()).map(|e| e.kind());
+    assert_eq!(rejection, Some(ErrorKind::NotInPrerequisiteState));
+    rig.restart_database(0)?;
+    wait_until("both replicas serve", || replica_sites(rig.node()).len() == 2)?;
     stop.store(true, Ordering::Relaxed);
-    let expected = join(&rig, tasks)?;
+    let expected = join_writers(&rig, tasks)?;
     rig.wait_until_resolved()?;
     // Read the recovered replica alone.
-    rig.crash(1);
+    rig.crash_database(1);
     let node = rig.node().clone();
-    let mut found = Err(Error::internal("never read"));
+    let mut actual_rows = Err(Error::internal("never read"));
     for _ in 0..100 {
         let node = node.clone();
-        found = rig.run().block_on(async move { stored(&node, "t").await });
-        if found.is_ok() {
+        actual_rows = rig.incarnation().block_on(async move { read_rows(&node, "t").await });
+        if actual_rows.is_ok() {
             break;
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    assert_eq!(found?, expected);
+    assert_eq!(actual_rows?, expected);
     Ok(())
 }
 
 #[test]
 fn rejects_write_while_site_is_down_without_catch_up() -> TestResult {
-    let mut rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
-    rig.ddl(CatalogCommand::CreateTable(Box::new(fully_replicated(definition(&["pa", "pb"])))))?;
-    let first = fill(&rig, 10)?;
-    rig.crash(0);
+    let mut rig = Rig::with_engines([Engine::Postgres, Engine::Postgres])?;
+    rig.ddl(CatalogCommand::CreateTable(Box::new(fully_replicated(table_definition(&["pa", "pb"])))))?;
+    let initial_rows = fill(&rig, 10)?;
+    rig.crash_database(0);
     let node = rig.node().clone();
     for _ in 0..3 {
-        let rejected = rig.run().block_on(async {
+        let rejection = rig.incarnation().block_on(async {
             let txn = node.begin(long_lock_timeout());
             fixture::insert(&*txn, "t", vec![row(100, 1, 100)]).await?;
             txn.commit().await
         });
-        assert_eq!(rejected.map_err(|e| e.kind()), Err(ErrorKind::SiteUnavailable));
+        assert_eq!(rejection.map_err(|e| e.kind()), Err(ErrorKind::SiteUnavailable));
     }
-    assert_eq!(sites_of(&node).len(), 2);
-    rig.start_again(0)?;
+    assert_eq!(replica_sites(&node).len(), 2);
+    rig.restart_database(0)?;
     let node = rig.node().clone();
-    let mut found = rig.run().block_on(stored(&node, "t"));
+    let mut actual_rows = rig.incarnation().block_on(read_rows(&node, "t"));
     for _ in 0..50 {
-        if found.is_ok() {
+        if actual_rows.is_ok() {
             break;
         }
         std::thread::sleep(Duration::from_millis(100));
-        found = rig.run().block_on(stored(&node, "t"));
+        actual_rows = rig.incarnation().block_on(read_rows(&node, "t"));
     }
-    assert_eq!(found?, first);
+    assert_eq!(actual_rows?, initial_rows);
     Ok(())
 }
 
-async fn embedded() -> atoll_model::Result<TestNode> {
-    let world = TestNode::new().await?;
-    world.create(definition(&["s1", "s2", "s3"])).await?;
-    world.ddl(list_fragment("t", "t_a", &["a"], "s1")).await?;
-    world.ddl(list_fragment("t", "t_b", &["b"], "s2")).await?;
+async fn embedded_fixture() -> atoll_model::Result<TestNode> {
+    let test_node = TestNode::new().await?;
+    test_node.create(table_definition(&["s1", "s2", "s3"])).await?;
+    test_node.ddl(list_fragment("t", "t_a", &["a"], "s1")).await?;
+    test_node.ddl(list_fragment("t", "t_b", &["b"], "s2")).await?;
     for from in (0..2000).step_by(500) {
-        world.insert("t", (from..from + 500).map(|id| row(id, id, id)).collect()).await?;
+        test_node.insert("t", (from..from + 500).map(|id| row(id, id, id)).collect()).await?;
     }
-    Ok(world)
+    Ok(test_node)
 }
 
-fn kind<T>(result: atoll_model::Result<T>) -> Option<ErrorKind> {
+fn error_kind<T>(result: atoll_model::Result<T>) -> Option<ErrorKind> {
     result.err().map(|e| e.kind())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moves_fragments_between_embedded_sites() -> atoll_model::Result<()> {
-    let world = embedded().await?;
-    let before = world.rows("t").await?;
-    world.node.maintenance().move_fragment(order("t_a", "s3")).await?;
-    assert_eq!(sites_of(&world.node), ["s3"]);
-    assert_eq!(world.rows("t").await?, before);
+    let test_node = embedded_fixture().await?;
+    let before = test_node.rows("t").await?;
+    test_node.node.maintenance().move_fragment(move_request("t_a", "s3")).await?;
+    assert_eq!(replica_sites(&test_node.node), ["s3"]);
+    assert_eq!(test_node.rows("t").await?, before);
     // Writes go only to the new replica.
-    world.insert("t", vec![row(5000, 1, 5000)]).await?;
-    world.node.maintenance().move_fragment(order("t_a", "s2")).await?;
-    assert_eq!(world.rows("t").await?.len(), before.len() + 1);
+    test_node.insert("t", vec![row(5000, 1, 5000)]).await?;
+    test_node.node.maintenance().move_fragment(move_request("t_a", "s2")).await?;
+    assert_eq!(test_node.rows("t").await?.len(), before.len() + 1);
     // Invalid moves are rejected.
     for (fragment, to, expected) in [
         ("t_a", "s2", ErrorKind::NotInPrerequisiteState),
@@ -375,77 +377,86 @@ async fn moves_fragments_between_embedded_sites() -> atoll_model::Result<()> {
         ("t_z", "s1", ErrorKind::UndefinedTable),
     ] {
         assert_eq!(
-            kind(world.node.maintenance().move_fragment(order(fragment, to)).await),
+            error_kind(test_node.node.maintenance().move_fragment(move_request(fragment, to)).await),
             Some(expected),
             "{fragment} to {to}"
         );
     }
-    assert_eq!(kind(world.node.maintenance().cancel_move("t", "t_a").await), Some(ErrorKind::NotInPrerequisiteState));
+    assert_eq!(
+        error_kind(test_node.node.maintenance().cancel_move("t", "t_a").await),
+        Some(ErrorKind::NotInPrerequisiteState)
+    );
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn move_can_be_cancelled_and_restarted() -> atoll_model::Result<()> {
-    let world = embedded().await?;
+    let test_node = embedded_fixture().await?;
     // A transaction that has written to the table blocks the switch to the new replica.
-    let writer = world.node.begin(long_lock_timeout());
-    let t = world.table("t");
-    let node = world.node.clone();
-    let moving = tokio::spawn(async move { node.maintenance().move_fragment(order("t_a", "s3")).await });
-    while world.table("t").fragments[0].joining.is_empty() {
+    let writer = test_node.node.begin(long_lock_timeout());
+    let t = test_node.table("t");
+    let node = test_node.node.clone();
+    let move_task = tokio::spawn(async move { node.maintenance().move_fragment(move_request("t_a", "s3")).await });
+    while test_node.table("t").fragments[0].joining.is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(
-        kind(writer.write(&t, vec![RowChange::Insert(row(9000, 1, 9000))]).await),
+        error_kind(writer.write(&t, vec![RowChange::Insert(row(9000, 1, 9000))]).await),
         Some(ErrorKind::SerializationFailure)
     );
     writer.rollback();
-    let writer = world.node.begin(long_lock_timeout());
+    let writer = test_node.node.begin(long_lock_timeout());
     fixture::insert(&*writer, "t", vec![row(9000, 1, 9000)]).await?;
-    let canceller = world.node.clone();
-    let cancelling = tokio::spawn(async move { canceller.maintenance().cancel_move("t", "t_a").await });
+    let canceller = test_node.node.clone();
+    let cancel_task = tokio::spawn(async move { canceller.maintenance().cancel_move("t", "t_a").await });
     tokio::time::sleep(Duration::from_millis(50)).await;
     writer.commit().await?;
-    let (moved, cancelled) = (moving.await, cancelling.await);
-    match (moved.map_err(|e| Error::internal(e.to_string()))?, cancelled.map_err(|e| Error::internal(e.to_string()))?) {
+    let (move_result, cancel_result) = (move_task.await, cancel_task.await);
+    match (
+        move_result.map_err(|e| Error::internal(e.to_string()))?,
+        cancel_result.map_err(|e| Error::internal(e.to_string()))?,
+    ) {
         // Either the move or the cancellation won the race.
         (Err(e), Ok(())) => assert_eq!(e.kind(), ErrorKind::NotInPrerequisiteState),
         (Ok(()), Err(e)) => assert_eq!(e.kind(), ErrorKind::NotInPrerequisiteState),
         other => panic!("{other:?}"),
     }
-    assert!(world.table("t").fragments[0].joining.is_empty());
-    let to = if sites_of(&world.node) == ["s3"] { "s1" } else { "s3" };
-    world.node.maintenance().move_fragment(order("t_a", to)).await?;
-    assert_eq!(sites_of(&world.node), [to]);
-    assert_eq!(world.rows("t").await?.len(), 2001);
+    assert!(test_node.table("t").fragments[0].joining.is_empty());
+    let to = if replica_sites(&test_node.node) == ["s3"] { "s1" } else { "s3" };
+    test_node.node.maintenance().move_fragment(move_request("t_a", to)).await?;
+    assert_eq!(replica_sites(&test_node.node), [to]);
+    assert_eq!(test_node.rows("t").await?.len(), 2001);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn co_located_tables_move_together() -> atoll_model::Result<()> {
-    let world = embedded().await?;
-    world.create(derived(table("c", "cid int key, id int"), "t", "id")).await?;
-    world.insert("c", (0..300).map(|id| vec![int(id), int(id)]).collect()).await?;
-    let before = world.rows("c").await?;
+    let test_node = embedded_fixture().await?;
+    test_node.create(derived(table("c", "cid int key, id int"), "t", "id")).await?;
+    test_node.insert("c", (0..300).map(|id| vec![int(id), int(id)]).collect()).await?;
+    let before = test_node.rows("c").await?;
     let child = MoveRequest { table: "c".into(), fragment: "c_a".into(), from: None, to: "s3".into(), wait: true };
-    world.node.maintenance().move_fragment(child).await?;
-    let catalog = world.node.catalog();
+    test_node.node.maintenance().move_fragment(child).await?;
+    let catalog = test_node.node.catalog();
     for name in ["t", "c"] {
-        let fragment = &world.table(name).fragments[0];
+        let fragment = &test_node.table(name).fragments[0];
         let sites: Vec<&str> = fragment.replicas.iter().map(|s| catalog.sites[s].name.as_str()).collect();
         assert_eq!((sites, fragment.joining.len()), (vec!["s3"], 0), "{name}");
     }
-    assert_eq!(world.rows("c").await?, before);
+    assert_eq!(test_node.rows("c").await?, before);
     // A new child row finds its parent on the new site.
-    world.insert("c", vec![vec![int(999), int(7)]]).await?;
-    assert_eq!(kind(world.insert("c", vec![vec![int(1000), int(77_777)]]).await), Some(ErrorKind::ForeignKeyViolation));
+    test_node.insert("c", vec![vec![int(999), int(7)]]).await?;
+    assert_eq!(
+        error_kind(test_node.insert("c", vec![vec![int(1000), int(77_777)]]).await),
+        Some(ErrorKind::ForeignKeyViolation)
+    );
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> {
-    let world = embedded().await?;
-    world.node.maintenance().move_fragment(MoveRequest { wait: false, ..order("t_a", "s3") }).await?;
+async fn schema_can_change_during_move() -> atoll_model::Result<()> {
+    let test_node = embedded_fixture().await?;
+    test_node.node.maintenance().move_fragment(MoveRequest { wait: false, ..move_request("t_a", "s3") }).await?;
     let add = atoll_model::NewColumn {
         name: "extra".into(),
         ty: atoll_model::SqlType::Int4,
@@ -455,84 +466,84 @@ async fn definitions_change_while_a_fragment_moves() -> atoll_model::Result<()> 
         identity: None,
         merge: None,
     };
-    world
+    test_node
         .ddl(CatalogCommand::AlterTable { table: "t".into(), change: TableChange::AddColumn(add) })
         .await
         .or_else(|e| if e.kind() == ErrorKind::LockTimeout { Ok(()) } else { Err(e) })?;
-    let is_served_at = async |site: &str| {
+    let wait_until_moved_to = async |site: &str| {
         for _ in 0..500 {
-            if sites_of(&world.node) == [site] {
+            if replica_sites(&test_node.node) == [site] {
                 return true;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         false
     };
-    assert!(is_served_at("s3").await, "{:?}", ready_value(world.node.views().moves()));
-    assert_eq!(world.rows("t").await?.len(), 2000);
+    assert!(wait_until_moved_to("s3").await, "{:?}", ready_value(test_node.node.views().moves()));
+    assert_eq!(test_node.rows("t").await?.len(), 2000);
     // The move continues even if the table is truncated meanwhile.
-    world.node.maintenance().move_fragment(MoveRequest { wait: false, ..order("t_a", "s1") }).await?;
+    test_node.node.maintenance().move_fragment(MoveRequest { wait: false, ..move_request("t_a", "s1") }).await?;
     let truncate = CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: false };
-    let mut emptied = world.ddl(truncate.clone()).await;
+    let mut truncate_result = test_node.ddl(truncate.clone()).await;
     for _ in 0..20 {
-        if kind(emptied.clone()) != Some(ErrorKind::LockTimeout) {
+        if error_kind(truncate_result.clone()) != Some(ErrorKind::LockTimeout) {
             break;
         }
-        emptied = world.ddl(truncate.clone()).await;
+        truncate_result = test_node.ddl(truncate.clone()).await;
     }
-    emptied?;
+    truncate_result?;
     // Wait for the switch to the new replica, because a concurrent statement would fail with 40001.
-    assert!(is_served_at("s1").await, "{:?}", ready_value(world.node.views().moves()));
-    assert!(world.rows("t").await?.is_empty());
-    world.insert("t", vec![]).await?;
+    assert!(wait_until_moved_to("s1").await, "{:?}", ready_value(test_node.node.views().moves()));
+    assert!(test_node.rows("t").await?.is_empty());
+    test_node.insert("t", vec![]).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn row_lock_blocks_switch() -> atoll_model::Result<()> {
-    let world = embedded().await?;
-    let moved = |name: &str| {
-        let catalog = world.node.catalog();
+async fn row_lock_blocks_switch_to_new_replica() -> atoll_model::Result<()> {
+    let test_node = embedded_fixture().await?;
+    let first_replica_site = |name: &str| {
+        let catalog = test_node.node.catalog();
         let replicas = catalog.fragment(name).map(|(t, position)| t.fragments[position].replicas.clone());
         replicas.and_then(|sites| Some(catalog.sites.get(sites.first()?)?.name.clone()))
     };
-    let fragment = FragmentRef { table: world.table("t"), at: 0 };
+    let fragment = FragmentRef { table: test_node.table("t"), position: 0 };
     let holder = loop {
-        let holder = world.node.begin(long_lock_timeout());
-        world.node.maintenance().move_fragment(MoveRequest { wait: false, ..order("t_b", "s3") }).await?;
+        let holder = test_node.node.begin(long_lock_timeout());
+        test_node.node.maintenance().move_fragment(MoveRequest { wait: false, ..move_request("t_b", "s3") }).await?;
         // The catalog has changed since the holder began, but not this fragment.
         holder.lock(&fragment, &[vec![int(5)]], LockMode::Exclusive, LockWait::Wait).await?;
-        if moved("t_b").as_deref() == Some("s2") {
+        if first_replica_site("t_b").as_deref() == Some("s2") {
             break holder;
         }
         // The move finished before the lock was taken.
         holder.rollback();
-        world.node.maintenance().move_fragment(order("t_b", "s2")).await?;
+        test_node.node.maintenance().move_fragment(move_request("t_b", "s2")).await?;
     };
     tokio::time::sleep(Duration::from_millis(500)).await;
-    assert_eq!(moved("t_b").as_deref(), Some("s2"));
+    assert_eq!(first_replica_site("t_b").as_deref(), Some("s2"));
     holder.commit().await?;
     for _ in 0..500 {
-        if moved("t_b").as_deref() == Some("s3") {
+        if first_replica_site("t_b").as_deref() == Some("s3") {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    panic!("{:?}", ready_value(world.node.views().moves()));
+    panic!("{:?}", ready_value(test_node.node.views().moves()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn read_with_outdated_catalog_fails_after_move() -> atoll_model::Result<()> {
-    let world = embedded().await?;
-    let reader = world.node.begin(short_timeout_options());
-    let old = world.table("t");
-    world.node.maintenance().move_fragment(order("t_a", "s3")).await?;
-    world.insert("t", vec![row(7000, 1, 7000)]).await?;
+    let test_node = embedded_fixture().await?;
+    let reader = test_node.node.begin(short_timeout_options());
+    let old = test_node.table("t");
+    test_node.node.maintenance().move_fragment(move_request("t_a", "s3")).await?;
+    test_node.insert("t", vec![row(7000, 1, 7000)]).await?;
     // The reader has the catalog from before the move, but would take its snapshot after it.
-    let fragment = FragmentRef { table: old, at: 0 };
-    assert_eq!(kind(reader.get(&fragment, &[int(7000)]).await), Some(ErrorKind::SerializationFailure));
+    let fragment = FragmentRef { table: old, position: 0 };
+    assert_eq!(error_kind(reader.get(&fragment, &[int(7000)]).await), Some(ErrorKind::SerializationFailure));
     reader.begin_statement().await?;
-    let fragment = FragmentRef { table: world.table("t"), at: 0 };
+    let fragment = FragmentRef { table: test_node.table("t"), position: 0 };
     assert!(reader.get(&fragment, &[int(7000)]).await?.is_some());
     Ok(())
 }

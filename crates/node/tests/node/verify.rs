@@ -28,10 +28,10 @@ over_engines!(
 /// Runs VERIFY and returns its findings and per-table summaries.
 fn verify(rig: &Rig, tables: Option<&[&str]>) -> TestResult<(Vec<Finding>, Vec<Summary>)> {
     let tables = tables.map(|tables| tables.iter().map(|t| (*t).to_owned()).collect());
-    let all: Vec<VerifyEvent> = rig.run().block_on(rig.node().maintenance().verify(tables).try_collect())?;
+    let events: Vec<VerifyEvent> = rig.incarnation().block_on(rig.node().maintenance().verify(tables).try_collect())?;
     let (mut findings, mut summaries) = (vec![], vec![]);
-    for verified in all {
-        match verified {
+    for event in events {
+        match event {
             VerifyEvent::Finding(finding) => findings.push(finding),
             VerifyEvent::Table(summary) => summaries.push(summary),
         }
@@ -53,7 +53,7 @@ fn format_findings(findings: &[Finding]) -> Vec<String> {
 }
 
 /// Defines a table with a replica on every site.
-fn replicated(columns: &str) -> NewTable {
+fn replicated_table(columns: &str) -> NewTable {
     let mut table = fully_replicated(table("c", columns));
     table.sites = vec!["home".into(), "pa".into(), "pb".into()];
     table
@@ -65,13 +65,13 @@ fn row(id: i32) -> Vec<Value> {
 
 /// Creates table `c` with the rows 1 to `rows`.
 fn create_filled_table(rig: &Rig, rows: i32) -> TestResult {
-    rig.ddl(CatalogCommand::CreateTable(Box::new(replicated("id int key, n int, t text"))))?;
-    add(rig, "c", (1..=rows).map(row).collect())
+    rig.ddl(CatalogCommand::CreateTable(Box::new(replicated_table("id int key, n int, t text"))))?;
+    insert_rows(rig, "c", (1..=rows).map(row).collect())
 }
 
-fn add(rig: &Rig, table: &str, rows: Vec<Vec<Value>>) -> TestResult {
+fn insert_rows(rig: &Rig, table: &str, rows: Vec<Vec<Value>>) -> TestResult {
     let node = rig.node();
-    rig.run().block_on(async {
+    rig.incarnation().block_on(async {
         let txn = node.begin(long_lock_timeout());
         insert(&*txn, table, rows).await?;
         txn.commit().await?;
@@ -79,50 +79,50 @@ fn add(rig: &Rig, table: &str, rows: Vec<Vec<Value>>) -> TestResult {
     })
 }
 
-fn is_maria(rig: &Rig, at: usize) -> bool {
-    Database::is_maria(&rig.databases[at].url())
+fn is_maria(rig: &Rig, database_index: usize) -> bool {
+    Database::is_maria(&rig.databases[database_index].url())
 }
 
 /// Runs SQL directly on an external database, bypassing Atoll. `@f` stands for the fragment's table and `@name` for a
 /// column.
-fn run_directly(rig: &Rig, at: usize, table: &str, fragment: usize, sql: &str) -> TestResult {
+fn run_directly(rig: &Rig, database_index: usize, table: &str, fragment: usize, sql: &str) -> TestResult {
     let catalog = rig.node().catalog();
     let table = catalog.table(table).ok_or("no such table")?;
-    let maria = is_maria(rig, at);
+    let maria = is_maria(rig, database_index);
     let id = table.fragments[fragment].id;
     let mut sql = sql.replace("@f", &if maria { format!("f{id}") } else { format!("atoll.f{id}") });
     for column in &table.columns {
         let name = if maria { format!("c{}", column.id) } else { column.name.clone() };
         sql = sql.replace(&format!("@{}", column.name), &name);
     }
-    rig.control.block_on(rig.databases[at].run(&sql))
+    rig.control_runtime.block_on(rig.databases[database_index].run(&sql))
 }
 
 fn concurrent_writes_cause_no_findings(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
+    let rig = Rig::with_engines(engines)?;
     create_filled_table(&rig, 200)?;
-    rig.accounts()?;
+    rig.create_accounts()?;
     let (stop, commits) = (Arc::<AtomicBool>::default(), Arc::<AtomicU32>::default());
     let mut writers = vec![];
     for first in [1, 101] {
         let (node, stop, commits) = (rig.node().clone(), stop.clone(), commits.clone());
-        writers.push(rig.run().spawn(async move {
+        writers.push(rig.incarnation().spawn(async move {
             let mut rows: Vec<Vec<Value>> = (first..first + 100).map(row).collect();
             let mut n = 0;
             while !stop.load(Ordering::Relaxed) {
                 n += 1;
-                let at = n % rows.len();
-                let mut new = rows[at].clone();
+                let row_index = n % rows.len();
+                let mut new = rows[row_index].clone();
                 new[1] = int(n as i32);
                 let txn = node.begin(long_lock_timeout());
-                let changed = async {
-                    fixture::update(&*txn, "c", rows[at].clone(), new.clone()).await?;
+                let pending_write = async {
+                    fixture::update(&*txn, "c", rows[row_index].clone(), new.clone()).await?;
                     insert(&*txn, "c", vec![row(1000 * first + n as i32)]).await?;
                     transfer(&*txn, &[(1, 1), (2, -1)]).await?;
                     txn.commit().await
                 };
-                if changed.await.is_ok() {
-                    rows[at] = new;
+                if pending_write.await.is_ok() {
+                    rows[row_index] = new;
                     commits.fetch_add(1, Ordering::Relaxed);
                 }
             }
@@ -132,13 +132,16 @@ fn concurrent_writes_cause_no_findings(engines: [Engine; 2]) -> TestResult {
     while commits.load(Ordering::Relaxed) < 20 || compared < 5 * 600 {
         let (findings, summaries) = verify(&rig, None)?;
         assert_eq!(findings, vec![]);
-        let of = |name: &str| summaries.iter().find(|s| s.table == name).cloned().unwrap_or_default();
-        assert_eq!((of("accounts").fragments, of("accounts").replicas, of("accounts").compared), (3, 3, 0));
-        assert_eq!((of("c").fragments, of("c").replicas, of("c").findings), (1, 3, 0));
-        compared += of("c").compared;
+        let summary_of = |name: &str| summaries.iter().find(|s| s.table == name).cloned().unwrap_or_default();
+        assert_eq!(
+            (summary_of("accounts").fragments, summary_of("accounts").replicas, summary_of("accounts").compared),
+            (3, 3, 0)
+        );
+        assert_eq!((summary_of("c").fragments, summary_of("c").replicas, summary_of("c").findings), (1, 3, 0));
+        compared += summary_of("c").compared;
     }
     stop.store(true, Ordering::Relaxed);
-    rig.run().block_on(async {
+    rig.incarnation().block_on(async {
         for writer in writers {
             writer.await?;
         }
@@ -147,7 +150,7 @@ fn concurrent_writes_cause_no_findings(engines: [Engine; 2]) -> TestResult {
 }
 
 fn reports_changed_rows(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
+    let rig = Rig::with_engines(engines)?;
     create_filled_table(&rig, 50)?;
     run_directly(&rig, 0, "c", 0, "UPDATE @f SET @t = CONCAT(@t, ' ') WHERE @id = 7")?;
     run_directly(&rig, 0, "c", 0, "UPDATE @f SET @n = NULL WHERE @id IN (8, 9)")?;
@@ -174,13 +177,14 @@ fn reports_changed_rows(engines: [Engine; 2]) -> TestResult {
     assert_eq!(format_findings(&verify(&rig, None)?.0), ["pb extra (id)=(-1) 1"]);
     run_directly(&rig, 1, "c", 0, "DELETE FROM @f WHERE @id = -1")?;
     assert_eq!(verify(&rig, None)?.0, vec![]);
-    let unknown = rig.run().block_on(rig.node().maintenance().verify(Some(vec!["x".into()])).try_collect::<Vec<_>>());
+    let unknown =
+        rig.incarnation().block_on(rig.node().maintenance().verify(Some(vec!["x".into()])).try_collect::<Vec<_>>());
     assert_eq!(unknown.err().map(|e| e.kind()), Some(ErrorKind::UndefinedTable));
     Ok(())
 }
 
 fn finds_few_differences_in_large_table(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
+    let rig = Rig::with_engines(engines)?;
     create_filled_table(&rig, 20_000)?;
     run_directly(&rig, 0, "c", 0, "UPDATE @f SET @n = -@n WHERE @id = 1")?;
     run_directly(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id IN (10000, 20000)")?;
@@ -199,7 +203,7 @@ fn finds_few_differences_in_large_table(engines: [Engine; 2]) -> TestResult {
 }
 
 fn finds_many_differences_in_large_table(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
+    let rig = Rig::with_engines(engines)?;
     create_filled_table(&rig, 10_000)?;
     run_directly(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id > 3000")?;
     run_directly(&rig, 1, "c", 0, "UPDATE @f SET @n = 0 WHERE @id <= 9000")?;
@@ -213,8 +217,8 @@ fn finds_many_differences_in_large_table(engines: [Engine; 2]) -> TestResult {
 }
 
 fn reports_misplaced_rows(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
-    rig.accounts()?;
+    let rig = Rig::with_engines(engines)?;
+    rig.create_accounts()?;
     // Fragments of `accounts`: home, pa, pb.
     run_directly(&rig, 0, "accounts", 1, "INSERT INTO @f (@id, @region, @n) VALUES (11, 'pb', 1)")?;
     run_directly(&rig, 1, "accounts", 2, "UPDATE @f SET @region = 'nowhere'")?;
@@ -227,10 +231,10 @@ fn reports_misplaced_rows(engines: [Engine; 2]) -> TestResult {
 }
 
 fn reports_misplaced_derived_rows(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
-    rig.accounts()?;
+    let rig = Rig::with_engines(engines)?;
+    rig.create_accounts()?;
     rig.ddl(CatalogCommand::CreateTable(Box::new(derived(table("d", "k int key, id int"), "accounts", "id"))))?;
-    add(&rig, "d", (0..30).map(|k| vec![int(k), int(k % 3)]).collect())?;
+    insert_rows(&rig, "d", (0..30).map(|k| vec![int(k), int(k % 3)]).collect())?;
     assert_eq!(verify(&rig, Some(&["d"]))?.0, vec![]);
     run_directly(&rig, 0, "d", 1, "INSERT INTO @f (@k, @id) VALUES (100, 2)")?;
     run_directly(&rig, 1, "d", 2, "INSERT INTO @f (@k, @id) VALUES (101, 7), (102, NULL)")?;
@@ -242,25 +246,25 @@ fn reports_misplaced_derived_rows(engines: [Engine; 2]) -> TestResult {
 }
 
 /// Drops the n-th secondary index.
-fn drop_index(rig: &Rig, at: usize, n: u32) -> TestResult {
-    if !is_maria(rig, at) {
+fn drop_index(rig: &Rig, database_index: usize, n: u32) -> TestResult {
+    if !is_maria(rig, database_index) {
         let id = rig.node().catalog().table("c").ok_or("no table")?.fragments[0].id;
-        return run_directly(rig, at, "c", 0, &format!("DROP INDEX atoll.f{id}_i{n}"));
+        return run_directly(rig, database_index, "c", 0, &format!("DROP INDEX atoll.f{id}_i{n}"));
     }
     let name = format!(
         "SELECT INDEX_NAME FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = DATABASE() \
          AND TABLE_NAME = '@f' AND INDEX_NAME LIKE 'i{n}|_%' ESCAPE '|' LIMIT 1"
     );
-    let make = format!("SET @made = CONCAT('DROP INDEX `', ({name}), '` ON @f')");
-    run_directly(rig, at, "c", 0, &format!("{make}; PREPARE p FROM @made; EXECUTE p"))
+    let set_statement = format!("SET @made = CONCAT('DROP INDEX `', ({name}), '` ON @f')");
+    run_directly(rig, database_index, "c", 0, &format!("{set_statement}; PREPARE p FROM @made; EXECUTE p"))
 }
 
 fn reports_dropped_index(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
-    rig.ddl(CatalogCommand::CreateTable(Box::new(replicated("id int key, n int unique, t text"))))?;
+    let rig = Rig::with_engines(engines)?;
+    rig.ddl(CatalogCommand::CreateTable(Box::new(replicated_table("id int key, n int unique, t text"))))?;
     let index = fixture::index(&["t", "n"], false);
     rig.ddl(CatalogCommand::CreateIndex { table: "c".into(), index })?;
-    add(&rig, "c", (1..=5).map(row).collect())?;
+    insert_rows(&rig, "c", (1..=5).map(row).collect())?;
     assert_eq!(verify(&rig, None)?.0, vec![]);
     drop_index(&rig, 0, 1)?;
     let (findings, summaries) = verify(&rig, None)?;
@@ -275,21 +279,21 @@ fn reports_dropped_index(engines: [Engine; 2]) -> TestResult {
 }
 
 fn reports_changed_columns(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
+    let rig = Rig::with_engines(engines)?;
     create_filled_table(&rig, 5)?;
-    for (at, site) in ["pa", "pb"].into_iter().enumerate() {
-        let (wider, not_null) = if is_maria(&rig, at) {
+    for (database_index, site) in ["pa", "pb"].into_iter().enumerate() {
+        let (widen_column, set_not_null) = if is_maria(&rig, database_index) {
             ("ALTER TABLE @f MODIFY @n BIGINT", "ALTER TABLE @f MODIFY @t LONGTEXT NOT NULL")
         } else {
             ("ALTER TABLE @f ALTER @n TYPE bigint", "ALTER TABLE @f ALTER @t SET NOT NULL")
         };
-        run_directly(&rig, at, "c", 0, not_null)?;
-        let found = verify(&rig, None)?.0;
-        assert!(format_findings(&found).contains(&format!("{site} drift t -")), "{found:?}");
-        run_directly(&rig, at, "c", 0, wider)?;
-        let found = verify(&rig, None)?.0;
-        assert!(format_findings(&found).contains(&format!("{site} drift n -")), "{found:?}");
-        run_directly(&rig, at, "c", 0, "ALTER TABLE @f DROP COLUMN @n")?;
+        run_directly(&rig, database_index, "c", 0, set_not_null)?;
+        let findings = verify(&rig, None)?.0;
+        assert!(format_findings(&findings).contains(&format!("{site} drift t -")), "{findings:?}");
+        run_directly(&rig, database_index, "c", 0, widen_column)?;
+        let findings = verify(&rig, None)?.0;
+        assert!(format_findings(&findings).contains(&format!("{site} drift n -")), "{findings:?}");
+        run_directly(&rig, database_index, "c", 0, "ALTER TABLE @f DROP COLUMN @n")?;
     }
     // Replicas that lack a column are not compared.
     let (findings, summaries) = verify(&rig, None)?;
@@ -300,7 +304,7 @@ fn reports_changed_columns(engines: [Engine; 2]) -> TestResult {
 }
 
 fn reports_dropped_table(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
+    let rig = Rig::with_engines(engines)?;
     create_filled_table(&rig, 5)?;
     run_directly(&rig, 1, "c", 0, "DROP TABLE @f")?;
     run_directly(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id = 5")?;
@@ -313,35 +317,38 @@ fn reports_dropped_table(engines: [Engine; 2]) -> TestResult {
 }
 
 fn reports_unavailable_site(engines: [Engine; 2]) -> TestResult {
-    let mut rig = Rig::of(engines)?;
+    let mut rig = Rig::with_engines(engines)?;
     create_filled_table(&rig, 5)?;
-    rig.accounts()?;
+    rig.create_accounts()?;
     run_directly(&rig, 0, "c", 0, "DELETE FROM @f WHERE @id = 5")?;
-    rig.crash(1);
+    rig.crash_database(1);
     let (findings, summaries) = verify(&rig, None)?;
     assert_eq!(
         format_findings(&findings),
         ["pa missing (id)=(5) 1", "pb unavailable - -", "pb unavailable - -", "pb unavailable - -"]
     );
-    let at: Vec<_> = findings.iter().filter(|f| f.site == "pb").map(|f| f.table.as_deref()).collect();
-    assert_eq!(at, [Some("accounts"), Some("c"), None]);
+    let unavailable_tables: Vec<_> = findings.iter().filter(|f| f.site == "pb").map(|f| f.table.as_deref()).collect();
+    assert_eq!(unavailable_tables, [Some("accounts"), Some("c"), None]);
     assert!(findings.iter().all(|f| !f.detail.is_empty()), "{findings:?}");
     assert_eq!(summaries.iter().map(|s| s.replicas).collect::<Vec<_>>(), [2, 2]);
-    rig.start_again(1)?;
+    rig.restart_database(1)?;
     std::thread::sleep(Duration::from_secs(3));
     assert_eq!(format_findings(&verify(&rig, None)?.0), ["pa missing (id)=(5) 1"]);
     Ok(())
 }
 
 fn reports_orphaned_prepared_transactions(engines: [Engine; 2]) -> TestResult {
-    let rig = Rig::of(engines)?;
+    let rig = Rig::with_engines(engines)?;
     create_filled_table(&rig, 5)?;
-    let lost = "atoll_00c0ffee00c0ffee_1-17_42_7";
-    for name in [lost, "atoll_mine"] {
-        rig.control.block_on(rig.databases[0].prepare_foreign(name))?;
+    let orphaned_gid = "atoll_00c0ffee00c0ffee_1-17_42_7";
+    for name in [orphaned_gid, "atoll_mine"] {
+        rig.control_runtime.block_on(rig.databases[0].prepare_foreign(name))?;
     }
     let (findings, _) = verify(&rig, Some(&["c"]))?;
-    assert_eq!(format_findings(&findings), [format!("pa orphaned {lost} -"), "pa orphaned atoll_mine -".to_owned()]);
+    assert_eq!(
+        format_findings(&findings),
+        [format!("pa orphaned {orphaned_gid} -"), "pa orphaned atoll_mine -".to_owned()]
+    );
     assert!(findings.iter().any(|f| f.detail.contains("another cluster")), "{findings:?}");
     Ok(())
 }
@@ -349,9 +356,9 @@ fn reports_orphaned_prepared_transactions(engines: [Engine; 2]) -> TestResult {
 /// A value that only PostgreSQL can represent makes that replica unreadable but does not affect the others.
 #[test]
 fn reports_unreadable_replica() -> TestResult {
-    let rig = Rig::of([Engine::Postgres, Engine::Postgres])?;
-    rig.ddl(CatalogCommand::CreateTable(Box::new(replicated("id int key, d date"))))?;
-    add(&rig, "c", (1..=5).map(|n| vec![int(n), Value::Date(n)]).collect())?;
+    let rig = Rig::with_engines([Engine::Postgres, Engine::Postgres])?;
+    rig.ddl(CatalogCommand::CreateTable(Box::new(replicated_table("id int key, d date"))))?;
+    insert_rows(&rig, "c", (1..=5).map(|n| vec![int(n), Value::Date(n)]).collect())?;
     run_directly(&rig, 0, "c", 0, "UPDATE @f SET @d = 'infinity' WHERE @id = 1")?;
     run_directly(&rig, 1, "c", 0, "UPDATE @f SET @d = NULL WHERE @id = 2")?;
     let (findings, summaries) = verify(&rig, None)?;
@@ -363,9 +370,9 @@ fn reports_unreadable_replica() -> TestResult {
 
 #[test]
 fn reports_invalid_stored_value() -> TestResult {
-    let rig = Rig::of([Engine::Maria, Engine::Maria])?;
-    rig.ddl(CatalogCommand::CreateTable(Box::new(replicated("id int key, b boolean"))))?;
-    add(&rig, "c", (1..=5).map(|n| vec![int(n), Value::Bool(n == 1)]).collect())?;
+    let rig = Rig::with_engines([Engine::Maria, Engine::Maria])?;
+    rig.ddl(CatalogCommand::CreateTable(Box::new(replicated_table("id int key, b boolean"))))?;
+    insert_rows(&rig, "c", (1..=5).map(|n| vec![int(n), Value::Bool(n == 1)]).collect())?;
     run_directly(&rig, 0, "c", 0, "UPDATE @f SET @b = 2 WHERE @id = 1")?;
     run_directly(&rig, 1, "c", 0, "UPDATE @f SET @b = 1 WHERE @id = 2")?;
     assert_eq!(format_findings(&verify(&rig, None)?.0), ["pa unreadable - -", "pb different (id)=(2) 1"]);
@@ -375,29 +382,30 @@ fn reports_invalid_stored_value() -> TestResult {
 /// Adopted tables keep their own names, and may have more indexes and stricter columns.
 #[test]
 fn verifies_adopted_tables() -> TestResult {
-    let rig = Rig::of([Engine::Postgres, Engine::Maria])?;
-    let control = |at: usize, sql: &str| rig.control.block_on(rig.databases[at].run(sql));
-    control(
+    let rig = Rig::with_engines([Engine::Postgres, Engine::Maria])?;
+    let execute =
+        |database_index: usize, sql: &str| rig.control_runtime.block_on(rig.databases[database_index].run(sql));
+    execute(
         0,
         "CREATE TABLE old (id int PRIMARY KEY, n numeric(5,2) NOT NULL, t text); CREATE INDEX ON old (t); \
                 INSERT INTO old VALUES (1, 1.5, 'a'), (2, -0.25, NULL)",
     )?;
-    control(
+    execute(
         1,
         "CREATE TABLE old (id int PRIMARY KEY, n decimal(5,2) NOT NULL, t text CHARACTER SET utf8mb3); \
                 INSERT INTO old VALUES (1, 1.5, 'a'), (2, -0.25, NULL)",
     )?;
-    for (name, site, full) in [("x", "pa", "public.old"), ("y", "pb", "old")] {
+    for (name, site, adopted_name) in [("x", "pa", "public.old"), ("y", "pb", "old")] {
         let mut table = fully_replicated(table(name, "id int key, n numeric, t text"));
         table.columns[1].ty = SqlType::Numeric(Some((5, 2)));
         table.sites = vec![site.into()];
-        table.adopted = Some(full.into());
+        table.adopted = Some(adopted_name.into());
         rig.ddl(CatalogCommand::CreateTable(Box::new(table)))?;
     }
     let (findings, summaries) = verify(&rig, None)?;
     assert_eq!((findings, summaries.iter().map(|s| s.replicas).collect::<Vec<_>>()), (vec![], vec![1, 1]));
-    control(0, "ALTER TABLE old ADD more int; ALTER TABLE old DROP CONSTRAINT old_pkey")?;
-    control(1, "ALTER TABLE old DROP PRIMARY KEY")?;
+    execute(0, "ALTER TABLE old ADD more int; ALTER TABLE old DROP CONSTRAINT old_pkey")?;
+    execute(1, "ALTER TABLE old DROP PRIMARY KEY")?;
     assert_eq!(format_findings(&verify(&rig, None)?.0), ["pa drift (id) -", "pa drift more -", "pb drift (id) -"]);
     Ok::<_, Box<dyn std::error::Error + Send + Sync>>(())
 }
@@ -405,14 +413,14 @@ fn verifies_adopted_tables() -> TestResult {
 /// A table's definition cannot change while it is being verified.
 #[test]
 fn concurrent_ddl_causes_no_findings() -> TestResult {
-    let rig = Rig::of([Engine::Postgres, Engine::Maria])?;
+    let rig = Rig::with_engines([Engine::Postgres, Engine::Maria])?;
     create_filled_table(&rig, 3000)?;
     let node = rig.node().clone();
-    let verifier = rig.run().spawn(async move {
+    let verifier = rig.incarnation().spawn(async move {
         for _ in 0..20 {
-            let all: Vec<VerifyEvent> = node.maintenance().verify(None).try_collect().await?;
-            if all.iter().any(|v| matches!(v, VerifyEvent::Finding(_))) {
-                return Ok(Some(all));
+            let events: Vec<VerifyEvent> = node.maintenance().verify(None).try_collect().await?;
+            if events.iter().any(|v| matches!(v, VerifyEvent::Finding(_))) {
+                return Ok(Some(events));
             }
         }
         Ok::<_, Error>(None)
@@ -421,13 +429,13 @@ fn concurrent_ddl_causes_no_findings() -> TestResult {
         let name = format!("more{n}");
         let change = TableChange::AddColumn(table("c", &format!("id int key, {name} text")).columns.remove(1));
         let node = rig.node();
-        rig.run().block_on(async {
+        rig.incarnation().block_on(async {
             let txn = node.begin(long_lock_timeout());
             txn.apply(CatalogCommand::AlterTable { table: "c".into(), change }).await?;
             txn.commit().await.map(|_| ())
         })?;
     }
-    let found = rig.run().block_on(verifier)??;
-    assert_eq!(found, None);
+    let findings = rig.incarnation().block_on(verifier)??;
+    assert_eq!(findings, None);
     Ok(())
 }

@@ -5,140 +5,163 @@ use atoll_model::ReferentialAction::{Cascade, NoAction, SetNull};
 use atoll_model::{CatalogCommand, ErrorKind, Result, Value};
 use atoll_ports::cluster::Cluster;
 
-fn kind<T>(result: Result<T>) -> Option<ErrorKind> {
+fn error_kind<T>(result: Result<T>) -> Option<ErrorKind> {
     result.err().map(|e| e.kind())
 }
 
 /// Creates `users`, fragmented by region, and `reads`, which is co-located with it.
-async fn news() -> Result<TestNode> {
-    let w = TestNode::new().await?;
-    w.create(by_list(table("users", "uid text key, region text"), "region")).await?;
-    w.ddl(list_fragment("users", "users_bj", &["bj"], "s1")).await?;
-    w.ddl(list_fragment("users", "users_hk", &["hk"], "s2")).await?;
-    w.create(derived(table("reads", "rid int key, uid text"), "users", "uid")).await?;
-    w.insert("users", vec![vec![text("a"), text("bj")], vec![text("b"), text("hk")]]).await?;
-    w.insert("reads", vec![vec![int(1), text("a")], vec![int(2), text("b")], vec![int(3), text("a")]]).await?;
-    Ok(w)
+async fn news_fixture() -> Result<TestNode> {
+    let test_node = TestNode::new().await?;
+    test_node.create(by_list(table("users", "uid text key, region text"), "region")).await?;
+    test_node.ddl(list_fragment("users", "users_bj", &["bj"], "s1")).await?;
+    test_node.ddl(list_fragment("users", "users_hk", &["hk"], "s2")).await?;
+    test_node.create(derived(table("reads", "rid int key, uid text"), "users", "uid")).await?;
+    test_node.insert("users", vec![vec![text("a"), text("bj")], vec![text("b"), text("hk")]]).await?;
+    test_node.insert("reads", vec![vec![int(1), text("a")], vec![int(2), text("b")], vec![int(3), text("a")]]).await?;
+    Ok(test_node)
 }
 
 #[tokio::test]
 async fn derived_rows_are_stored_with_their_parents() -> Result<()> {
-    let w = news().await?;
-    assert_eq!(w.rows("reads").await?, ["reads_bj: 1 a", "reads_bj: 3 a", "reads_hk: 2 b"]);
-    assert_eq!(kind(w.insert("reads", vec![vec![int(4), text("x")]]).await), Some(ErrorKind::ForeignKeyViolation));
-    assert_eq!(kind(w.insert("reads", vec![vec![int(4), Value::Null]]).await), Some(ErrorKind::CheckViolation));
-    assert_eq!(kind(w.insert("users", vec![vec![text("c"), text("??")]]).await), Some(ErrorKind::CheckViolation));
+    let test_node = news_fixture().await?;
+    assert_eq!(test_node.rows("reads").await?, ["reads_bj: 1 a", "reads_bj: 3 a", "reads_hk: 2 b"]);
+    assert_eq!(
+        error_kind(test_node.insert("reads", vec![vec![int(4), text("x")]]).await),
+        Some(ErrorKind::ForeignKeyViolation)
+    );
+    assert_eq!(
+        error_kind(test_node.insert("reads", vec![vec![int(4), Value::Null]]).await),
+        Some(ErrorKind::CheckViolation)
+    );
+    assert_eq!(
+        error_kind(test_node.insert("users", vec![vec![text("c"), text("??")]]).await),
+        Some(ErrorKind::CheckViolation)
+    );
     Ok(())
 }
 
 #[tokio::test]
 async fn keys_are_unique_across_fragments() -> Result<()> {
-    let w = news().await?;
-    let again = w.insert("users", vec![vec![text("a"), text("hk")]]).await;
-    assert_eq!(again.as_ref().map_err(|e| e.detail_text()), Err(Some("Key (uid)=(a) already exists.")));
-    assert_eq!(kind(again), Some(ErrorKind::UniqueViolation));
-    assert_eq!(kind(w.insert("reads", vec![vec![int(1), text("b")]]).await), Some(ErrorKind::UniqueViolation));
+    let test_node = news_fixture().await?;
+    let duplicate = test_node.insert("users", vec![vec![text("a"), text("hk")]]).await;
+    assert_eq!(duplicate.as_ref().map_err(|e| e.detail_text()), Err(Some("Key (uid)=(a) already exists.")));
+    assert_eq!(error_kind(duplicate), Some(ErrorKind::UniqueViolation));
+    assert_eq!(
+        error_kind(test_node.insert("reads", vec![vec![int(1), text("b")]]).await),
+        Some(ErrorKind::UniqueViolation)
+    );
     // Duplicates within a single call are also detected.
-    let both = vec![vec![text("z"), text("bj")], vec![text("z"), text("hk")]];
-    assert_eq!(kind(w.insert("users", both).await), Some(ErrorKind::UniqueViolation));
+    let duplicates = vec![vec![text("z"), text("bj")], vec![text("z"), text("hk")]];
+    assert_eq!(error_kind(test_node.insert("users", duplicates).await), Some(ErrorKind::UniqueViolation));
     Ok(())
 }
 
 #[tokio::test]
 async fn children_follow_a_parent_that_moves() -> Result<()> {
-    let w = news().await?;
-    w.update("users", vec![text("a"), text("bj")], vec![text("a"), text("hk")]).await?;
-    assert_eq!(w.rows("users").await?, ["users_hk: a hk", "users_hk: b hk"]);
-    assert_eq!(w.rows("reads").await?, ["reads_hk: 1 a", "reads_hk: 2 b", "reads_hk: 3 a"]);
-    assert_eq!(kind(w.delete("users", vec![vec![text("a"), text("hk")]]).await), Some(ErrorKind::ForeignKeyViolation));
-    w.delete("reads", vec![vec![int(1), text("a")], vec![int(3), text("a")]]).await?;
-    w.delete("users", vec![vec![text("a"), text("hk")]]).await?;
-    assert_eq!(w.rows("users").await?, ["users_hk: b hk"]);
+    let test_node = news_fixture().await?;
+    test_node.update("users", vec![text("a"), text("bj")], vec![text("a"), text("hk")]).await?;
+    assert_eq!(test_node.rows("users").await?, ["users_hk: a hk", "users_hk: b hk"]);
+    assert_eq!(test_node.rows("reads").await?, ["reads_hk: 1 a", "reads_hk: 2 b", "reads_hk: 3 a"]);
+    assert_eq!(
+        error_kind(test_node.delete("users", vec![vec![text("a"), text("hk")]]).await),
+        Some(ErrorKind::ForeignKeyViolation)
+    );
+    test_node.delete("reads", vec![vec![int(1), text("a")], vec![int(3), text("a")]]).await?;
+    test_node.delete("users", vec![vec![text("a"), text("hk")]]).await?;
+    assert_eq!(test_node.rows("users").await?, ["users_hk: b hk"]);
     Ok(())
 }
 
 #[tokio::test]
 async fn deletes_and_key_changes_cascade() -> Result<()> {
-    let w = TestNode::new().await?;
-    w.create(fully_replicated(table("p", "id int key"))).await?;
-    w.create(references(table("c", "id int key, p int"), "p", "p", Cascade, Cascade)).await?;
-    w.create(references(table("n", "id int key, p int"), "p", "p", SetNull, SetNull)).await?;
-    w.create(references(table("r", "id int key, p int"), "p", "p", NoAction, NoAction)).await?;
-    w.insert("p", (1..=4).map(|i| vec![int(i)]).collect()).await?;
-    w.insert("c", (1..=6).map(|i| vec![int(i), int(i % 2 + 1)]).collect()).await?;
-    w.insert("n", vec![vec![int(1), int(1)], vec![int(2), int(2)]]).await?;
-    w.insert("r", vec![vec![int(1), int(3)]]).await?;
-    w.delete("p", vec![vec![int(1)]]).await?;
+    let test_node = TestNode::new().await?;
+    test_node.create(fully_replicated(table("p", "id int key"))).await?;
+    test_node.create(references(table("c", "id int key, p int"), "p", "p", Cascade, Cascade)).await?;
+    test_node.create(references(table("n", "id int key, p int"), "p", "p", SetNull, SetNull)).await?;
+    test_node.create(references(table("r", "id int key, p int"), "p", "p", NoAction, NoAction)).await?;
+    test_node.insert("p", (1..=4).map(|i| vec![int(i)]).collect()).await?;
+    test_node.insert("c", (1..=6).map(|i| vec![int(i), int(i % 2 + 1)]).collect()).await?;
+    test_node.insert("n", vec![vec![int(1), int(1)], vec![int(2), int(2)]]).await?;
+    test_node.insert("r", vec![vec![int(1), int(3)]]).await?;
+    test_node.delete("p", vec![vec![int(1)]]).await?;
     let mut c: Vec<String> =
-        w.rows("c").await?.iter().map(|r| r.split_once(": ").unwrap_or_default().1.to_string()).collect();
+        test_node.rows("c").await?.iter().map(|r| r.split_once(": ").unwrap_or_default().1.to_string()).collect();
     c.sort();
     assert_eq!(c, ["1 2", "3 2", "5 2"]);
-    w.update("p", vec![int(2)], vec![int(20)]).await?;
+    test_node.update("p", vec![int(2)], vec![int(20)]).await?;
     let mut c: Vec<String> =
-        w.rows("c").await?.iter().map(|r| r.split_once(": ").unwrap_or_default().1.to_string()).collect();
+        test_node.rows("c").await?.iter().map(|r| r.split_once(": ").unwrap_or_default().1.to_string()).collect();
     c.sort();
     assert_eq!(c, ["1 20", "3 20", "5 20"]);
     let mut n: Vec<String> =
-        w.rows("n").await?.iter().map(|r| r.split_once(": ").unwrap_or_default().1.to_string()).collect();
+        test_node.rows("n").await?.iter().map(|r| r.split_once(": ").unwrap_or_default().1.to_string()).collect();
     n.sort();
     assert_eq!(n, ["1 -", "2 -"]);
-    assert_eq!(kind(w.delete("p", vec![vec![int(3)]]).await), Some(ErrorKind::ForeignKeyViolation));
-    assert_eq!(kind(w.update("p", vec![int(3)], vec![int(30)]).await), Some(ErrorKind::ForeignKeyViolation));
-    assert_eq!(kind(w.insert("r", vec![vec![int(2), int(99)]]).await), Some(ErrorKind::ForeignKeyViolation));
+    assert_eq!(error_kind(test_node.delete("p", vec![vec![int(3)]]).await), Some(ErrorKind::ForeignKeyViolation));
+    assert_eq!(
+        error_kind(test_node.update("p", vec![int(3)], vec![int(30)]).await),
+        Some(ErrorKind::ForeignKeyViolation)
+    );
+    assert_eq!(
+        error_kind(test_node.insert("r", vec![vec![int(2), int(99)]]).await),
+        Some(ErrorKind::ForeignKeyViolation)
+    );
     Ok(())
 }
 
 #[tokio::test]
 async fn writes_reach_every_replica() -> Result<()> {
-    let w = TestNode::new().await?;
-    w.create(fully_replicated(table("t", "id int key, n int"))).await?;
-    w.insert("t", vec![vec![int(1), int(1)]]).await?;
-    w.update("t", vec![int(1), int(1)], vec![int(1), int(2)]).await?;
+    let test_node = TestNode::new().await?;
+    test_node.create(fully_replicated(table("t", "id int key, n int"))).await?;
+    test_node.insert("t", vec![vec![int(1), int(1)]]).await?;
+    test_node.update("t", vec![int(1), int(1)], vec![int(1), int(2)]).await?;
     // Round-robin reads visit each of the three replicas.
     for _ in 0..6 {
-        assert_eq!(w.rows("t").await?, ["t: 1 2"]);
+        assert_eq!(test_node.rows("t").await?, ["t: 1 2"]);
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn exactly_one_concurrent_insert_of_a_key_succeeds() -> Result<()> {
-    let w = std::sync::Arc::new(news().await?);
+    let test_node = std::sync::Arc::new(news_fixture().await?);
     for round in 0..30 {
         let tasks: Vec<_> = (0..4)
             .map(|i| {
-                let w = w.clone();
+                let test_node = test_node.clone();
                 tokio::spawn(async move {
                     let region = if i % 2 == 0 { "bj" } else { "hk" };
-                    w.insert("users", vec![vec![text(&format!("new{round}")), text(region)]]).await
+                    test_node.insert("users", vec![vec![text(&format!("new{round}")), text(region)]]).await
                 })
             })
             .collect();
-        let mut won = 0;
+        let mut successes = 0;
         for task in tasks {
             match task.await.map_err(|e| atoll_model::Error::internal(e.to_string()))? {
-                Ok(()) => won += 1,
+                Ok(()) => successes += 1,
                 Err(e) => assert_eq!(e.kind(), ErrorKind::UniqueViolation, "{e}"),
             }
         }
-        assert_eq!(won, 1);
+        assert_eq!(successes, 1);
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_insert_and_parent_delete_leave_no_orphan() -> Result<()> {
-    let w = std::sync::Arc::new(news().await?);
+    let test_node = std::sync::Arc::new(news_fixture().await?);
     for round in 0..30 {
         let uid = format!("u{round}");
-        w.insert("users", vec![vec![text(&uid), text("bj")]]).await?;
-        let (w1, w2, u1, u2) = (w.clone(), w.clone(), uid.clone(), uid.clone());
-        let child = tokio::spawn(async move { w1.insert("reads", vec![vec![int(100 + round), text(&u1)]]).await });
-        let parent = tokio::spawn(async move { w2.delete("users", vec![vec![text(&u2), text("bj")]]).await });
-        let join = |e: tokio::task::JoinError| atoll_model::Error::internal(e.to_string());
-        let (child, parent) = (child.await.map_err(join)?, parent.await.map_err(join)?);
-        let parents = w.rows("users").await?.iter().filter(|r| r.contains(&format!(" {uid} "))).count();
-        let children = w.rows("reads").await?.iter().filter(|r| r.ends_with(&format!(" {uid}"))).count();
+        test_node.insert("users", vec![vec![text(&uid), text("bj")]]).await?;
+        let (inserting_node, deleting_node, u1, u2) = (test_node.clone(), test_node.clone(), uid.clone(), uid.clone());
+        let child =
+            tokio::spawn(async move { inserting_node.insert("reads", vec![vec![int(100 + round), text(&u1)]]).await });
+        let parent =
+            tokio::spawn(async move { deleting_node.delete("users", vec![vec![text(&u2), text("bj")]]).await });
+        let join_error = |e: tokio::task::JoinError| atoll_model::Error::internal(e.to_string());
+        let (child, parent) = (child.await.map_err(join_error)?, parent.await.map_err(join_error)?);
+        let parents = test_node.rows("users").await?.iter().filter(|r| r.contains(&format!(" {uid} "))).count();
+        let children = test_node.rows("reads").await?.iter().filter(|r| r.ends_with(&format!(" {uid}"))).count();
         assert!(children <= parents, "round {round}: {child:?} {parent:?}");
         assert_eq!((children == 1, parents == 0), (child.is_ok(), parent.is_ok()), "round {round}");
     }
@@ -146,9 +169,9 @@ async fn concurrent_insert_and_parent_delete_leave_no_orphan() -> Result<()> {
 }
 
 #[tokio::test]
-async fn savepoints_undo_rows_and_definitions() -> Result<()> {
-    let w = news().await?;
-    let txn = w.node.begin(short_timeout_options());
+async fn rollback_to_savepoint_undoes_writes_and_ddl() -> Result<()> {
+    let test_node = news_fixture().await?;
+    let txn = test_node.node.begin(short_timeout_options());
     let first = txn.savepoint();
     insert(&*txn, "reads", vec![vec![int(10), text("a")]]).await?;
     txn.apply(CatalogCommand::CreateTable(Box::new(table("x", "id int key")))).await?;
@@ -163,6 +186,6 @@ async fn savepoints_undo_rows_and_definitions() -> Result<()> {
     assert_eq!(rows(&*txn, "reads").await?.len(), 3);
     assert!(!txn.has_writes());
     txn.commit().await?;
-    assert!(w.node.catalog().table("x").is_none());
+    assert!(test_node.node.catalog().table("x").is_none());
     Ok(())
 }

@@ -82,13 +82,17 @@ impl Consensus {
     pub(super) async fn commit(
         &self,
         epoch: u64,
-        run: u64,
+        incarnation_id: u64,
         changes: Vec<(Vec<u8>, Option<Value>)>,
     ) -> Result<Timestamp> {
         check_size(entry::size(&changes))?;
-        let open = self.peer.replica.open_commit(epoch, run);
-        let command = Command::Commit(Arc::new(Commit { id: open.id, completed_below: open.completed_below, changes }));
-        let mut outcome = open.outcome;
+        let pending_commit = self.peer.replica.open_commit(epoch, incarnation_id);
+        let command = Command::Commit(Arc::new(Commit {
+            id: pending_commit.id,
+            completed_below: pending_commit.completed_below,
+            changes,
+        }));
+        let mut outcome = pending_commit.outcome;
         let mut roles = self.watch_members();
         let mut retry = RetryLogger::new("a commit to the cluster's replicated state");
         loop {

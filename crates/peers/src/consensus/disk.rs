@@ -14,17 +14,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub(super) struct Disk {
     pub(super) store: Arc<Store>,
     /// The number of writes that are waiting for disk space.
-    waiting: Arc<AtomicUsize>,
+    blocked_writes: Arc<AtomicUsize>,
 }
 
 impl Disk {
-    pub(super) fn of(store: Arc<Store>) -> Disk {
-        Disk { store, waiting: Arc::default() }
+    pub(super) fn new(store: Arc<Store>) -> Disk {
+        Disk { store, blocked_writes: Arc::default() }
     }
 
     /// Returns true if a write is waiting for disk space.
     pub(super) fn is_full(&self) -> bool {
-        self.waiting.load(Ordering::Relaxed) > 0
+        self.blocked_writes.load(Ordering::Relaxed) > 0
     }
 
     /// Commits the writes that `put` makes, calling it again for each attempt.
@@ -33,23 +33,23 @@ impl Disk {
     /// Returns the store's errors, except for a full disk, which is retried.
     pub(super) async fn commit(&self, durable: bool, put: impl Fn(&Txn) -> Result<()>) -> Result<()> {
         let mut retry = RetryLogger::new("a write of the cluster's replicated state to disk");
-        let mut waits = false;
+        let mut is_blocked = false;
         let result = loop {
             let txn = self.store.begin(TxnOptions { synchronous_commit: durable, ..TxnOptions::default() });
             put(&txn)?;
             txn.use_reserve();
             match txn.commit().await {
                 Err(error) if error.kind() == ErrorKind::DiskFull && self.store.write_error().is_none() => {
-                    if !std::mem::replace(&mut waits, true) {
-                        self.waiting.fetch_add(1, Ordering::Relaxed);
+                    if !std::mem::replace(&mut is_blocked, true) {
+                        self.blocked_writes.fetch_add(1, Ordering::Relaxed);
                     }
                     retry.wait(&error).await;
                 }
                 result => break result.map(drop),
             }
         };
-        if waits {
-            self.waiting.fetch_sub(1, Ordering::Relaxed);
+        if is_blocked {
+            self.blocked_writes.fetch_sub(1, Ordering::Relaxed);
         }
         result
     }

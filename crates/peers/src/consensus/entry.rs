@@ -40,7 +40,7 @@ pub(super) enum Command {
     /// Changes the coordinator's register if it has the expected value.
     Propose(Proposal),
     /// Rejects all further commits of `incarnation_id`. Applies only in `epoch`.
-    Fence { epoch: u64, run: u64 },
+    Fence { epoch: u64, incarnation_id: u64 },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ pub(super) struct CommitId {
     /// The coordinator epoch.
     pub(super) epoch: u64,
     /// A random ID of the node's incarnation, generated each time that the node starts to run transactions.
-    pub(super) run: u64,
+    pub(super) incarnation_id: u64,
     /// The sequence number of the commit within the incarnation.
     pub(super) number: u64,
 }
@@ -75,8 +75,8 @@ impl Command {
         const FRAME: usize = 64;
         FRAME
             + match self {
-                Command::CreateCluster(founding) => {
-                    founding.values.iter().map(|(key, value)| key.len() + value.len()).sum()
+                Command::CreateCluster(initial_state) => {
+                    initial_state.values.iter().map(|(key, value)| key.len() + value.len()).sum()
                 }
                 Command::Commit(commit) => size(&commit.changes),
                 Command::Propose(_) | Command::Fence { .. } => 0,

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 impl Consensus {
     /// Starts accepting an invitation, on a node that belongs to no cluster. The future resolves to the addresses of
     /// the inviting cluster's nodes.
-    pub fn invited(&self) -> impl Future<Output = Vec<String>> + use<> {
+    pub fn wait_for_invitation(&self) -> impl Future<Output = Vec<String>> + use<> {
         let (sender, receiver) = oneshot::channel();
         *self.invitation.lock() = Some(sender);
         async {
@@ -34,13 +34,13 @@ impl Consensus {
 
     /// Accepts an invitation and returns this node's address.
     pub(super) fn accept_invitation(&self, members: Vec<String>) -> Result<&str> {
-        let waiting = self.invitation.lock().take();
-        if waiting.is_some_and(|waiting| waiting.send(members).is_ok()) {
+        let waiter = self.invitation.lock().take();
+        if waiter.is_some_and(|waiter| waiter.send(members).is_ok()) {
             return Ok(&self.peer.address);
         }
         let message = format!(
             "node {} is not waiting to be added: it already belongs to a cluster or is joining one",
-            self.peer.me
+            self.peer.node_id
         );
         Err(Error::new(ErrorKind::NotInPrerequisiteState, message)
             .hint("Check the node's log. To add a node, start it with --spare and an empty data directory."))
@@ -57,19 +57,20 @@ impl Consensus {
         let node = NodeId(u16::try_from(number).map_err(|_| Error::internal("node ID is greater than 65535"))?);
         let members = self.members();
         // Allow a non-voter to be invited again, because it may have been stopped while joining.
-        if let Some(known) = members.iter().find(|member| member.node == node && member.voter) {
-            let message = format!("node {node} already exists in the cluster, at {}", known.address);
+        if let Some(existing) = members.iter().find(|member| member.node == node && member.voter) {
+            let message = format!("node {node} already exists in the cluster, at {}", existing.address);
             return Err(Error::new(ErrorKind::DuplicateObject, message)
                 .hint("Start the new node with a different --node-id, or remove the old one first with REMOVE NODE."));
         }
         let members = members.into_iter().map(|member| member.address).collect();
         let invitation = wire::encode_since(INVITE_VERSION, &ConsensusRequest::Invite(members))?;
         // Match on the address too, because another node may be joining with the same ID.
-        let known_as: String = self.call_node(address, invitation).await?;
+        let advertised_address: String = self.call_node(address, invitation).await?;
         let mut changes = self.watch_members();
-        let is_invited_voter = |member: &Member| member.node == node && member.address == known_as && member.voter;
-        let joins = changes.wait_for(|all| all.iter().any(is_invited_voter));
-        match timeout(CLUSTER_REQUEST_TIMEOUT, joins).await {
+        let is_invited_voter =
+            |member: &Member| member.node == node && member.address == advertised_address && member.voter;
+        let joined = changes.wait_for(|all| all.iter().any(is_invited_voter));
+        match timeout(CLUSTER_REQUEST_TIMEOUT, joined).await {
             Ok(Ok(_)) => Ok(node),
             _ => Err(Error::new(ErrorKind::SiteUnavailable, format!("node {node} has not joined the cluster yet"))
                 .hint("Check the node's log for the cause. The node appears in atoll.nodes once it has joined.")),

@@ -68,7 +68,7 @@ impl ArrivalTimes {
     }
 
     /// Returns the arrival time of an entry, or the current time if it is unknown.
-    pub(super) fn of(&self, index: u64) -> Instant {
+    pub(super) fn arrival_time(&self, index: u64) -> Instant {
         self.0.lock().get(&index).copied().unwrap_or_else(Instant::now)
     }
 }
@@ -127,7 +127,7 @@ impl LogBounds {
 }
 
 /// Returns a function that converts an error to a storage error, which stops openraft.
-pub(super) fn failed(subject: ErrorSubject<u64>, verb: ErrorVerb) -> impl Fn(Error) -> StorageError {
+pub(super) fn to_storage_error(subject: ErrorSubject<u64>, verb: ErrorVerb) -> impl Fn(Error) -> StorageError {
     move |error| StorageIOError::new(subject.clone(), verb, AnyError::new(&error)).into()
 }
 
@@ -229,16 +229,18 @@ impl Log {
         Ok(())
     }
 
-    async fn remove_up_to(&self, upto: LogId) -> Result<()> {
-        self.stored.wait_for(upto.index).await?;
+    async fn remove_up_to(&self, last_purged: LogId) -> Result<()> {
+        self.stored.wait_for(last_purged.index).await?;
         let bounds = *self.bounds.lock();
-        let (removed, purged) = (bounds.first()..bounds.next().min(upto.index + 1), record::encode(&upto)?);
+        let (removed, purged) =
+            (bounds.first()..bounds.next().min(last_purged.index + 1), record::encode(&last_purged)?);
         let put = |txn: &Txn| {
             removed.clone().try_for_each(|index| txn.delete(&self.space, &key(index)))?;
             txn.put(&self.space, PURGED, &purged)
         };
         self.disk.commit(false, put).await?;
-        *self.bounds.lock() = LogBounds { purged: Some(upto), last: bounds.last.max(Some(upto)), bytes: 0 };
+        *self.bounds.lock() =
+            LogBounds { purged: Some(last_purged), last: bounds.last.max(Some(last_purged)), bytes: 0 };
         Ok(())
     }
 }
@@ -252,11 +254,11 @@ impl RaftLogReader<Types> for Log {
         &mut self,
         range: R,
     ) -> Result<Vec<Entry<Types>>, StorageError> {
-        self.entries(range, usize::MAX).map_err(failed(ErrorSubject::Logs, ErrorVerb::Read))
+        self.entries(range, usize::MAX).map_err(to_storage_error(ErrorSubject::Logs, ErrorVerb::Read))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry<Types>>, StorageError> {
-        self.entries(start..end, MAX_APPEND_BYTES).map_err(failed(ErrorSubject::Logs, ErrorVerb::Read))
+        self.entries(start..end, MAX_APPEND_BYTES).map_err(to_storage_error(ErrorSubject::Logs, ErrorVerb::Read))
     }
 }
 
@@ -277,11 +279,11 @@ impl RaftLogStorage<Types> for Log {
             let vote = record::encode(vote)?;
             self.disk.commit(true, |txn| txn.put(&self.space, VOTE, &vote)).await
         };
-        saved.await.map_err(failed(ErrorSubject::Vote, ErrorVerb::Write))
+        saved.await.map_err(to_storage_error(ErrorSubject::Vote, ErrorVerb::Write))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError> {
-        self.read(VOTE, "stored vote").map_err(failed(ErrorSubject::Vote, ErrorVerb::Read))
+        self.read(VOTE, "stored vote").map_err(to_storage_error(ErrorSubject::Vote, ErrorVerb::Read))
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError>
@@ -290,16 +292,18 @@ impl RaftLogStorage<Types> for Log {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().collect();
-        self.write(entries).await.map_err(failed(ErrorSubject::Logs, ErrorVerb::Write))?;
+        self.write(entries).await.map_err(to_storage_error(ErrorSubject::Logs, ErrorVerb::Write))?;
         callback.log_io_completed(Ok(()));
         Ok(())
     }
 
     async fn truncate(&mut self, since: LogId) -> Result<(), StorageError> {
-        self.remove_from(since.index).await.map_err(failed(ErrorSubject::Log(since), ErrorVerb::Delete))
+        self.remove_from(since.index).await.map_err(to_storage_error(ErrorSubject::Log(since), ErrorVerb::Delete))
     }
 
-    async fn purge(&mut self, upto: LogId) -> Result<(), StorageError> {
-        self.remove_up_to(upto).await.map_err(failed(ErrorSubject::Log(upto), ErrorVerb::Delete))
+    async fn purge(&mut self, last_purged: LogId) -> Result<(), StorageError> {
+        self.remove_up_to(last_purged)
+            .await
+            .map_err(to_storage_error(ErrorSubject::Log(last_purged), ErrorVerb::Delete))
     }
 }

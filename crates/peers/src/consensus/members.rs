@@ -44,21 +44,21 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const LOG_DELAY: Duration = Duration::from_secs(5);
 
 /// Maximum number of distinct failure causes that are logged.
-const MAX_LOGGED: usize = 32;
+const MAX_LOGGED_CAUSES: usize = 32;
 
 /// Logs each cause of a failed attempt to join once, because a node may wait for days.
 struct FailureLog {
-    began: Instant,
+    started_at: Instant,
     logged: BTreeSet<String>,
 }
 
 impl FailureLog {
     fn new() -> FailureLog {
-        FailureLog { began: Instant::now(), logged: BTreeSet::new() }
+        FailureLog { started_at: Instant::now(), logged: BTreeSet::new() }
     }
 
     fn record(&mut self, cause: &Error) {
-        let may_log = self.began.elapsed() >= LOG_DELAY && self.logged.len() < MAX_LOGGED;
+        let may_log = self.started_at.elapsed() >= LOG_DELAY && self.logged.len() < MAX_LOGGED_CAUSES;
         if may_log && self.logged.insert(cause.message().to_owned()) {
             tracing::warn!(cause = cause.message(), hint = cause.hint_text(), "could not join a cluster yet; retrying");
         }
@@ -83,8 +83,8 @@ pub struct Member {
 
 /// Returns the replication lag of each member, if this node is the leader.
 pub(super) fn lags(metrics: &RaftMetrics<u64, BasicNode>) -> Option<Lags> {
-    let (last, reached) = (metrics.last_log_index?, metrics.replication.as_ref()?);
-    let lag = |node| Some(last.saturating_sub(reached.get(node)?.as_ref()?.index));
+    let (last, replication) = (metrics.last_log_index?, metrics.replication.as_ref()?);
+    let lag = |node| Some(last.saturating_sub(replication.get(node)?.as_ref()?.index));
     Some(metrics.membership_config.membership().nodes().map(|(node, _)| (*node, lag(node))).collect())
 }
 
@@ -92,9 +92,9 @@ pub(super) fn lags(metrics: &RaftMetrics<u64, BasicNode>) -> Option<Lags> {
 pub(super) fn roles(membership: &Membership, leader: Option<u64>) -> Vec<Member> {
     let membership = membership.membership();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let member = |(node, at): (&u64, &BasicNode)| Member {
+    let member = |(node, raft_node): (&u64, &BasicNode)| Member {
         node: NodeId(u16::try_from(*node).expect("Raft node IDs are created from u16 node IDs")),
-        address: at.addr.clone(),
+        address: raft_node.addr.clone(),
         voter: voters.contains(node),
         is_leader: leader == Some(*node),
         lag: None,
@@ -107,12 +107,12 @@ pub(super) fn roles(membership: &Membership, leader: Option<u64>) -> Vec<Member>
 ///
 /// # Errors
 /// Returns `InvalidAuthorization` if every node that responded belongs to another cluster.
-pub async fn check_cluster(transport: &dyn Transport, own: &str, addresses: &[String]) -> Result<()> {
+pub async fn check_cluster(transport: &dyn Transport, own_address: &str, addresses: &[String]) -> Result<()> {
     let request = wire::encode(&ConsensusRequest::Identify)?;
-    let others = addresses.iter().filter(|address| *address != own);
-    let asked = others.map(|other| transport.call(other, Service::Consensus, request.clone(), LIVENESS_TIMEOUT));
+    let others = addresses.iter().filter(|address| *address != own_address);
+    let calls = others.map(|other| transport.call(other, Service::Consensus, request.clone(), LIVENESS_TIMEOUT));
     let mut rejection = Ok(());
-    for response in join_all(asked).await {
+    for response in join_all(calls).await {
         match response {
             Err(RpcError::Remote(error)) if error.kind() == ErrorKind::InvalidAuthorization => rejection = Err(error),
             // A node of this cluster rejects the request while it starts.
@@ -123,7 +123,7 @@ pub async fn check_cluster(transport: &dyn Transport, own: &str, addresses: &[St
     rejection
 }
 
-type Changed = Result<ClientWriteResponse<Types>, RaftError<u64, ClientWriteError<u64, BasicNode>>>;
+type MembershipChangeResult = Result<ClientWriteResponse<Types>, RaftError<u64, ClientWriteError<u64, BasicNode>>>;
 
 impl Peer {
     /// Returns all members, ordered by ID.
@@ -142,11 +142,11 @@ impl Peer {
     pub(super) async fn join(&self, seeds: &[String]) -> Result<ClusterId> {
         let mut failures = FailureLog::new();
         loop {
-            let (mut next, mut asked) = (VecDeque::from_iter(self.leader()), BTreeSet::new());
+            let (mut next, mut contacted) = (VecDeque::from_iter(self.leader_address()), BTreeSet::new());
             next.extend(seeds.iter().cloned());
             while let Some(address) = next.pop_front() {
                 self.check_running()?;
-                if !asked.insert(address.clone()) {
+                if !contacted.insert(address.clone()) {
                     continue;
                 }
                 match self.call_at(&address, &self.join_request(), Instant::now() + JOIN_REQUEST_TIMEOUT).await {
@@ -155,7 +155,7 @@ impl Peer {
                     Ok(LeaderReply::NotLeader(leader)) => leader.into_iter().for_each(|leader| next.push_front(leader)),
                     Ok(LeaderReply::Cleared) => {
                         self.is_participating.store(true, Ordering::Release);
-                        asked.remove(&address);
+                        contacted.remove(&address);
                         next.push_front(address);
                     }
                     Ok(_) => failures.record(&unavailable("this node is still catching up")),
@@ -172,22 +172,22 @@ impl Peer {
         let mut failures = FailureLog::new();
         loop {
             self.check_running()?;
-            let asked = addresses
+            let calls = addresses
                 .iter()
-                .map(|at| self.transport.call(at, Service::Consensus, request.clone(), LIVENESS_TIMEOUT));
-            let mut is_old = false;
-            for response in join_all(asked).await {
+                .map(|address| self.transport.call(address, Service::Consensus, request.clone(), LIVENESS_TIMEOUT));
+            let mut is_old_version = false;
+            for response in join_all(calls).await {
                 match response {
                     Ok(response) => {
                         if let Some(cluster) = wire::decode::<Option<ClusterId>>(&response)? {
                             return Ok(Some(cluster));
                         }
                     }
-                    Err(RpcError::Remote(error)) if error.kind() == ErrorKind::NotSupported => is_old = true,
+                    Err(RpcError::Remote(error)) if error.kind() == ErrorKind::NotSupported => is_old_version = true,
                     Err(other) => failures.record(&other.error()),
                 }
             }
-            if is_old {
+            if is_old_version {
                 return Ok(None);
             }
             sleep(RETRY_DELAY).await;
@@ -210,8 +210,8 @@ impl Peer {
         }
         let metrics = self.raft.metrics().borrow().clone();
         let membership = metrics.membership_config.membership();
-        let known = membership.get_node(&candidate.node).map(|node| node.addr.clone());
-        match known {
+        let recorded_address = membership.get_node(&candidate.node).map(|node| node.addr.clone());
+        match recorded_address {
             Some(address) if address != candidate.address && self.has_duplicate_at(&candidate, &address).await => {
                 let error = Error::new(
                     ErrorKind::DuplicateObject,
@@ -225,9 +225,9 @@ impl Peer {
             },
             None if candidate.is_blank => Ok(LeaderReply::Cleared),
             Some(address) if address == candidate.address => self.promote(candidate, cluster).await,
-            known => {
+            recorded_address => {
                 let nodes = BTreeMap::from([(candidate.node, BasicNode::new(&candidate.address))]);
-                let change = match known {
+                let change = match recorded_address {
                     Some(_) => ChangeMembers::SetNodes(nodes),
                     None => ChangeMembers::AddNodes(nodes),
                 };
@@ -242,11 +242,11 @@ impl Peer {
     /// Promotes a member to voter once it has nearly caught up.
     async fn promote(&self, candidate: Candidate, cluster: ClusterId) -> Result<LeaderReply> {
         let node = candidate.node;
-        let is_near = |metrics: &RaftMetrics<u64, BasicNode>| {
+        let is_caught_up = |metrics: &RaftMetrics<u64, BasicNode>| {
             let votes = metrics.membership_config.membership().voter_ids().any(|voter| voter == node);
             votes || lags(metrics).and_then(|lags| *lags.get(&node)?).is_some_and(|lag| lag <= MAX_PROMOTION_LAG)
         };
-        if self.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_near, "learner has caught up").await.is_err() {
+        if self.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_caught_up, "learner has caught up").await.is_err() {
             return Ok(LeaderReply::Wait);
         }
         match self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([node])), true).await {
@@ -273,7 +273,7 @@ impl Peer {
         if is_voter {
             // Demote the node to learner first and let it receive that change, so that it never starts an election
             // again.
-            let changed: Changed =
+            let changed: MembershipChangeResult =
                 self.raft.change_membership(ChangeMembers::RemoveVoters(removed.clone()), true).await;
             let changed = match changed {
                 Ok(changed) => changed.log_id,
@@ -290,7 +290,8 @@ impl Peer {
                 .metrics(has_replicated, "demoted node has received the membership change")
                 .await;
         }
-        let changed: Changed = self.raft.change_membership(ChangeMembers::RemoveNodes(removed), true).await;
+        let changed: MembershipChangeResult =
+            self.raft.change_membership(ChangeMembers::RemoveNodes(removed), true).await;
         changed.map_or_else(write_failure, |_| Ok(LeaderReply::Done))
     }
 
@@ -315,7 +316,7 @@ impl Peer {
     /// Builds this node's join request.
     pub(super) fn join_request(&self) -> LeaderRequest {
         LeaderRequest::Join(Candidate {
-            node: self.me,
+            node: self.node_id,
             address: self.address.to_string(),
             cluster: self.replica.read(|state| state.head.cluster),
             is_blank: self.is_blank(),

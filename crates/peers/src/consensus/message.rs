@@ -16,11 +16,11 @@ pub(super) const INVITE_VERSION: u8 = 2;
 /// A request from one replica to another.
 #[derive(Serialize, Deserialize)]
 pub(super) enum ConsensusRequest {
-    /// Raft's `AppendEntries`. The response is an [`Appended`].
+    /// Raft's `AppendEntries`. The response is an [`AppendResponse`].
     Append(AppendEntriesRequest<Types>),
-    /// Raft's `RequestVote`. The response is a [`Voted`].
+    /// Raft's `RequestVote`. The response is a [`VoteReply`].
     Vote(VoteRequest<u64>),
-    /// Raft's `InstallSnapshot`. The response is an [`Installed`].
+    /// Raft's `InstallSnapshot`. The response is an [`InstallResponse`].
     Install(InstallSnapshotRequest<Types>),
     /// A request that only the leader can handle. The response is a [`LeaderReply`].
     ToLeader(LeaderRequest),
@@ -33,9 +33,9 @@ pub(super) enum ConsensusRequest {
     Cluster,
 }
 
-pub(super) type Appended = AppendEntriesResponse<u64>;
-pub(super) type Voted = VoteResponse<u64>;
-pub(super) type Installed = Result<InstallSnapshotResponse<u64>, SnapshotMismatch>;
+pub(super) type AppendResponse = AppendEntriesResponse<u64>;
+pub(super) type VoteReply = VoteResponse<u64>;
+pub(super) type InstallResponse = Result<InstallSnapshotResponse<u64>, SnapshotMismatch>;
 
 /// A request to the Raft leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -106,9 +106,9 @@ mod tests {
     fn commands() -> Batch {
         let value = Register {
             epoch: 2,
-            holder: Incarnation { node: NodeId(3), run: 4 },
+            holder: Incarnation { node: NodeId(3), number: 4 },
             renewal: 5,
-            proposed_by: Incarnation { node: NodeId(6), run: 7 },
+            proposed_by: Incarnation { node: NodeId(6), number: 7 },
         };
         let change = |key: &[u8], value: Option<&[u8]>| (key.to_vec(), value.map(|value| value.to_vec().into()));
         Batch(vec![
@@ -117,12 +117,12 @@ mod tests {
                 values: vec![(vec![1], vec![2, 3].into())],
             })),
             Command::Commit(Arc::new(Commit {
-                id: CommitId { epoch: 2, run: 300, number: 4 },
+                id: CommitId { epoch: 2, incarnation_id: 300, number: 4 },
                 completed_below: 3,
                 changes: vec![change(b"a", Some(b"1")), change(b"b", None)],
             })),
             Command::Propose(Proposal { expected: None, value }),
-            Command::Fence { epoch: 2, run: 300 },
+            Command::Fence { epoch: 2, incarnation_id: 300 },
         ])
     }
 
@@ -170,26 +170,26 @@ mod tests {
             LeaderReply::Lags([(1, None), (2, Some(3))].into()),
         ];
         let appended = [
-            Appended::Success,
-            Appended::PartialSuccess(Some(id(9))),
-            Appended::Conflict,
-            Appended::HigherVote(Vote::new(8, 1)),
+            AppendResponse::Success,
+            AppendResponse::PartialSuccess(Some(id(9))),
+            AppendResponse::Conflict,
+            AppendResponse::HigherVote(Vote::new(8, 1)),
         ];
         let segment = |offset| SnapshotSegmentId { id: "s".into(), offset };
-        let installed: [Installed; 2] =
+        let installed: [InstallResponse; 2] =
             [Ok(InstallSnapshotResponse { vote }), Err(SnapshotMismatch { expect: segment(1), got: segment(2) })];
         let mut state = State::default();
         commands().0.iter().for_each(|command| state.apply(command, |_| {}));
-        let written = requests.iter().map(wire::encode).chain(replies.iter().map(wire::encode));
-        let written = written.chain(appended.iter().map(wire::encode)).chain(installed.iter().map(wire::encode));
-        let written = written.chain([
-            wire::encode(&Voted { vote, vote_granted: true, last_log_id: Some(id(9)) }),
+        let encoded = requests.iter().map(wire::encode).chain(replies.iter().map(wire::encode));
+        let encoded = encoded.chain(appended.iter().map(wire::encode)).chain(installed.iter().map(wire::encode));
+        let encoded = encoded.chain([
+            wire::encode(&VoteReply { vote, vote_granted: true, last_log_id: Some(id(9)) }),
             // The content of a snapshot.
             wire::encode(&state),
         ]);
         let hex = |message: bytes::Bytes| message.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        let written = written.map(|message| message.map(hex)).collect::<Result<Vec<_>, _>>()?;
-        assert_eq!(written.join("\n"), include_str!("message.hex").trim_end());
+        let encoded = encoded.map(|message| message.map(hex)).collect::<Result<Vec<_>, _>>()?;
+        assert_eq!(encoded.join("\n"), include_str!("message.hex").trim_end());
         Ok(())
     }
 }

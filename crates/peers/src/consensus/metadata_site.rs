@@ -34,15 +34,15 @@ use tokio::time::timeout;
 const EPOCH_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates the site for the transactions of `incarnation_id` in `epoch`.
-pub(super) fn site(consensus: Arc<Consensus>, epoch: u64, run: u64) -> Arc<dyn Site> {
-    Arc::new(MetadataSite { consensus, epoch, run, branches: AtomicU64::new(0) })
+pub(super) fn site(consensus: Arc<Consensus>, epoch: u64, incarnation_id: u64) -> Arc<dyn Site> {
+    Arc::new(MetadataSite { consensus, epoch, incarnation_id, branches: AtomicU64::new(0) })
 }
 
 #[derive(Debug)]
 struct MetadataSite {
     consensus: Arc<Consensus>,
     epoch: u64,
-    run: u64,
+    incarnation_id: u64,
     /// The number of branches started so far.
     branches: AtomicU64,
 }
@@ -63,8 +63,8 @@ impl Site for MetadataSite {
 
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
         let mut register = self.consensus.peer.replica.register();
-        let begun = register.wait_for(|register| register.is_some_and(|register| register.epoch >= self.epoch));
-        let register = match timeout(EPOCH_START_TIMEOUT, begun).await {
+        let epoch_started = register.wait_for(|register| register.is_some_and(|register| register.epoch >= self.epoch));
+        let register = match timeout(EPOCH_START_TIMEOUT, epoch_started).await {
             Ok(Ok(register)) => *register,
             _ => return Err(unavailable(format!("this node has not received the start of epoch {}", self.epoch))),
         };
@@ -74,7 +74,7 @@ impl Site for MetadataSite {
         Ok(Arc::new(MetadataBranch {
             consensus: self.consensus.clone(),
             epoch: self.epoch,
-            run: self.run,
+            incarnation_id: self.incarnation_id,
             number: self.branches.fetch_add(1, Ordering::Relaxed) + 1,
             read_only: options.read_only,
             state: Mutex::default(),
@@ -86,7 +86,7 @@ impl Site for MetadataSite {
     }
 
     async fn purge(&self, _: FragmentId) -> Result<()> {
-        Err(no_rows())
+        Err(row_operation_error())
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
@@ -98,14 +98,14 @@ impl Site for MetadataSite {
     }
 }
 
-fn no_rows() -> Error {
+fn row_operation_error() -> Error {
     Error::internal("row operations are not supported on the cluster metadata")
 }
 
 struct MetadataBranch {
     consensus: Arc<Consensus>,
     epoch: u64,
-    run: u64,
+    incarnation_id: u64,
     number: u64,
     read_only: bool,
     state: Mutex<BranchState>,
@@ -123,17 +123,17 @@ struct BranchState {
 impl MetadataBranch {
     /// Reads the replica's values. Fails if the epoch has ended.
     fn read<T>(&self, reader: impl FnOnce(&BTreeMap<Vec<u8>, Value>) -> T) -> Result<T> {
-        let seen =
+        let result =
             self.consensus.peer.replica.read(|state| (state.head.epoch() == self.epoch).then(|| reader(&state.values)));
-        seen.ok_or_else(|| superseded(self.epoch))
+        result.ok_or_else(|| superseded(self.epoch))
     }
 
     fn end(&self) -> Result<BranchState> {
-        let mut work = self.state.lock();
-        if work.ended {
+        let mut branch_state = self.state.lock();
+        if branch_state.ended {
             return Err(Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended"));
         }
-        Ok(std::mem::replace(&mut *work, BranchState { ended: true, ..BranchState::default() }))
+        Ok(std::mem::replace(&mut *branch_state, BranchState { ended: true, ..BranchState::default() }))
     }
 }
 
@@ -150,31 +150,31 @@ impl Branch for MetadataBranch {
     }
 
     async fn get(&self, _: &Replica, _: &[Field]) -> Result<Option<Row>> {
-        Err(no_rows())
+        Err(row_operation_error())
     }
 
     fn scan(&self, _: &Replica, _: ScanRequest) -> Result<BatchStream> {
-        Err(no_rows())
+        Err(row_operation_error())
     }
 
     async fn lock(&self, _: &Replica, _: &[Vec<Field>], _: LockMode, _: LockWait) -> Result<Vec<LockedRow>> {
-        Err(no_rows())
+        Err(row_operation_error())
     }
 
     async fn find_unique(&self, _: &Replica, _: Option<IndexId>, _: &[Field], _: LockMode) -> Result<Option<Row>> {
-        Err(no_rows())
+        Err(row_operation_error())
     }
 
     async fn apply(&self, _: &Replica, _: Vec<RowChange>) -> Result<()> {
-        Err(no_rows())
+        Err(row_operation_error())
     }
 
     async fn build_index(&self, _: &Replica, _: IndexId) -> Result<()> {
-        Err(no_rows())
+        Err(row_operation_error())
     }
 
     async fn define(&self, _: &Replica, _: Option<&Table>) -> Result<()> {
-        Err(no_rows())
+        Err(row_operation_error())
     }
 
     fn meta(&self) -> Option<&dyn Meta> {
@@ -216,9 +216,10 @@ impl Branch for MetadataBranch {
         }
         // The last write to each key wins.
         let changes: BTreeMap<_, _> = writes.into_iter().collect();
-        let (consensus, epoch, run) = (self.consensus.clone(), self.epoch, self.run);
+        let (consensus, epoch, incarnation_id) = (self.consensus.clone(), self.epoch, self.incarnation_id);
         // Use a separate task, so that the commit continues if the caller is cancelled.
-        let committing = tokio::spawn(async move { consensus.commit(epoch, run, changes.into_iter().collect()).await });
+        let committing =
+            tokio::spawn(async move { consensus.commit(epoch, incarnation_id, changes.into_iter().collect()).await });
         committing.await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string()).indeterminate()))
     }
 
@@ -233,16 +234,16 @@ impl Branch for MetadataBranch {
 
 impl Meta for MetadataBranch {
     fn put(&self, key: &[u8], value: Option<Vec<u8>>) {
-        let mut work = self.state.lock();
-        work.write_rejected |= self.read_only;
-        work.writes.push((key.to_vec(), value.map(Value::from)));
+        let mut branch_state = self.state.lock();
+        branch_state.write_rejected |= self.read_only;
+        branch_state.writes.push((key.to_vec(), value.map(Value::from)));
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        let own =
+        let own_write =
             self.state.lock().writes.iter().rev().find(|(written, _)| written == key).map(|(_, value)| value.clone());
-        let value = match own {
-            Some(own) => own,
+        let value = match own_write {
+            Some(own_write) => own_write,
             None => self.read(|values| values.get(key).cloned())?,
         };
         Ok(value.map(|value| value.to_vec()))
@@ -254,8 +255,8 @@ impl Meta for MetadataBranch {
             let matching = from.take_while(|(key, _)| key.starts_with(prefix));
             matching.map(|(key, value)| (key.clone(), Some(value.clone()))).collect()
         })?;
-        let work = self.state.lock();
-        all.extend(work.writes.iter().filter(|(key, _)| key.starts_with(prefix)).cloned());
+        let branch_state = self.state.lock();
+        all.extend(branch_state.writes.iter().filter(|(key, _)| key.starts_with(prefix)).cloned());
         Ok(all.into_iter().filter_map(|(key, value)| Some((key, value?.to_vec()))).collect())
     }
 

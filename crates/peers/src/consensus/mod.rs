@@ -25,6 +25,7 @@ mod disk;
 mod entry;
 mod invitation;
 mod log;
+mod maintenance;
 mod members;
 mod message;
 mod metadata_site;
@@ -36,7 +37,6 @@ mod state;
 mod stored;
 #[cfg(test)]
 mod suite;
-mod upkeep;
 mod writes;
 
 pub use members::{Member, check_cluster};
@@ -139,19 +139,19 @@ impl Consensus {
     /// the store cannot be read.
     pub async fn open(options: Options, store: Arc<Store>, transport: Arc<dyn Transport>) -> Result<Arc<Consensus>> {
         let config = options.config()?;
-        let disk = Disk::of(store);
+        let disk = Disk::new(store);
         let log = Log::open(disk.clone())?;
         let replica = Replica::open(disk.clone(), log.arrivals.clone(), log.stored.clone())?;
-        let network = Network { transport: transport.clone(), pause: options.heartbeat };
-        let me = u64::from(options.me.0);
-        let raft = Raft::new(me, config, network, log.clone(), replica.clone()).await.map_err(|e| stopped(&e))?;
+        let network = Network { transport: transport.clone(), retry_delay: options.heartbeat };
+        let node_id = u64::from(options.me.0);
+        let raft = Raft::new(node_id, config, network, log.clone(), replica.clone()).await.map_err(|e| stopped(&e))?;
         let is_initialized = raft.is_initialized().await.map_err(|e| stopped(&e))?;
         let is_participating = Arc::new(AtomicBool::new(is_initialized));
-        let members = upkeep::follow_members(&raft);
+        let members = maintenance::watch_member_roles(&raft);
         let (address, lags, is_removed) = (options.address.into(), Arc::default(), Arc::default());
-        let peer = Peer { me, address, raft, replica, transport, is_participating, lags, is_removed };
-        tokio::spawn(upkeep::run(peer.clone(), log.clone()));
-        let writes = WriteQueue::begin(peer.clone());
+        let peer = Peer { node_id, address, raft, replica, transport, is_participating, lags, is_removed };
+        tokio::spawn(maintenance::run(peer.clone(), log.clone()));
+        let writes = WriteQueue::start(peer.clone());
         Ok(Arc::new(Consensus { peer, log, disk, writes, members, invitation: Mutex::default() }))
     }
 
@@ -167,10 +167,10 @@ impl Consensus {
     /// Returns `NotInPrerequisiteState` if the node already belongs to a cluster, and `ProgramLimit` if the values do
     /// not fit in one log entry. May also return `SiteUnavailable` or `Io`.
     pub async fn create_cluster(&self, cluster: ClusterId, values: Vec<(Vec<u8>, Vec<u8>)>) -> Result<()> {
-        if let Some(own) = self.cluster() {
+        if let Some(current_cluster) = self.cluster() {
             return Err(Error::new(
                 ErrorKind::NotInPrerequisiteState,
-                format!("this node already belongs to cluster {own}"),
+                format!("this node already belongs to cluster {current_cluster}"),
             ));
         }
         let values = values.into_iter().map(|(key, value)| (key, value.into())).collect();
@@ -178,10 +178,10 @@ impl Consensus {
         commit::check_size(command.size())?;
         if self.peer.is_blank() {
             self.peer.is_participating.store(true, Ordering::Release);
-            let this = BTreeMap::from([(self.peer.me, BasicNode::new(&*self.peer.address))]);
+            let initial_members = BTreeMap::from([(self.peer.node_id, BasicNode::new(&*self.peer.address))]);
             self.peer
                 .raft
-                .initialize(this)
+                .initialize(initial_members)
                 .await
                 .map_err(|e| Error::internal(format!("could not create the cluster: {e}")))?;
         }
@@ -235,7 +235,7 @@ impl Consensus {
         // This is called for every request to the member, so it must be cheap.
         let metrics = self.peer.raft.metrics();
         let metrics = metrics.borrow();
-        metrics.membership_config.membership().get_node(&u64::from(node.0)).map(|at| at.addr.clone())
+        metrics.membership_config.membership().get_node(&u64::from(node.0)).map(|raft_node| raft_node.addr.clone())
     }
 
     /// Returns a watch of the members and their roles, without replication lag.
@@ -248,25 +248,25 @@ impl Consensus {
     /// # Errors
     /// Returns `SiteUnavailable` if the cluster does not respond.
     pub async fn wait_until_caught_up(&self) -> Result<()> {
-        let LeaderReply::Index(upto) =
+        let LeaderReply::Index(read_index) =
             self.peer.call_leader(&LeaderRequest::ReadIndex, CLUSTER_REQUEST_TIMEOUT).await?
         else {
             return Err(Error::internal("the leader did not return a read index"));
         };
         let mut index = self.peer.replica.index();
-        let applied = timeout(CLUSTER_REQUEST_TIMEOUT, index.wait_for(|index| *index >= upto)).await;
+        let applied = timeout(CLUSTER_REQUEST_TIMEOUT, index.wait_for(|index| *index >= read_index)).await;
         applied.map(|_| ()).map_err(|_| unavailable("this node is not receiving committed log entries"))
     }
 
     /// Returns the cluster metadata as a site, for transactions in `epoch`. Reads and writes fail once a later epoch
     /// has started. Writes also fail once `incarnation_id` has been [fenced](Consensus::fence).
-    pub fn metadata_site(self: &Arc<Self>, epoch: u64, run: u64) -> Arc<dyn Site> {
-        metadata_site::site(self.clone(), epoch, run)
+    pub fn metadata_site(self: &Arc<Self>, epoch: u64, incarnation_id: u64) -> Arc<dyn Site> {
+        metadata_site::site(self.clone(), epoch, incarnation_id)
     }
 
     /// Generates a random ID that distinguishes the commits of one incarnation from those of all others, including
     /// earlier ones of this node.
-    pub fn generate_run_id() -> u64 {
+    pub fn generate_incarnation_id() -> u64 {
         rand::random()
     }
 
@@ -275,8 +275,8 @@ impl Consensus {
     ///
     /// # Errors
     /// Returns `SiteUnavailable` on timeout, in which case the fence may still take effect.
-    pub async fn fence(&self, epoch: u64, run: u64) -> Result<()> {
-        self.writes.write(Command::Fence { epoch, run }).await?;
+    pub async fn fence(&self, epoch: u64, incarnation_id: u64) -> Result<()> {
+        self.writes.write(Command::Fence { epoch, incarnation_id }).await?;
         self.wait_until_caught_up().await
     }
 
@@ -310,7 +310,7 @@ impl Consensus {
 impl fmt::Debug for Consensus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Consensus")
-            .field("node", &self.peer.me)
+            .field("node", &self.peer.node_id)
             .field("cluster", &self.cluster())
             .finish_non_exhaustive()
     }
@@ -319,25 +319,25 @@ impl fmt::Debug for Consensus {
 #[dyn_async]
 impl RpcHandler for Consensus {
     async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
-        let Peer { raft, me, .. } = &self.peer;
+        let Peer { raft, node_id, .. } = &self.peer;
         let request = wire::decode(&request)?;
-        let is_of_raft =
+        let is_raft_rpc =
             matches!(request, ConsensusRequest::Append(_) | ConsensusRequest::Vote(_) | ConsensusRequest::Install(_));
-        if is_of_raft && u64::from(from.0) == *me {
+        if is_raft_rpc && u64::from(from.0) == *node_id {
             // This node has taken over another member's address. Its vote must not count twice.
             return Err(unavailable("a message for another node was delivered to its sender"));
         }
-        if is_of_raft && self.peer.is_blank() {
+        if is_raft_rpc && self.peer.is_blank() {
             return Err(unavailable("this node has not joined the cluster"));
         }
-        if is_of_raft && self.disk.is_full() {
+        if is_raft_rpc && self.disk.is_full() {
             return Err(unavailable("the disk of this node is full"));
         }
         match request {
             ConsensusRequest::Append(rpc) => wire::encode(&raft.append_entries(rpc).await.map_err(peer::fatal_error)?),
             ConsensusRequest::Vote(rpc) => wire::encode(&raft.vote(rpc).await.map_err(peer::fatal_error)?),
             ConsensusRequest::Install(rpc) => {
-                let installed: message::Installed = match raft.install_snapshot(rpc).await {
+                let installed: message::InstallResponse = match raft.install_snapshot(rpc).await {
                     Ok(installed) => Ok(installed),
                     Err(error) => Err(peer::mismatch(error)?),
                 };
@@ -347,7 +347,7 @@ impl RpcHandler for Consensus {
                 let result = timeout(peer::LEADER_REQUEST_TIMEOUT, self.peer.handle_as_leader(request)).await;
                 wire::encode(&result.unwrap_or_else(|_| Err(unavailable("the leader cannot reach a majority")))?)
             }
-            ConsensusRequest::Identify => wire::encode(me),
+            ConsensusRequest::Identify => wire::encode(node_id),
             ConsensusRequest::Invite(members) => wire::encode(&self.accept_invitation(members)?),
             ConsensusRequest::Cluster => wire::encode(&self.cluster()),
         }

@@ -6,7 +6,7 @@
 //! heartbeats are sent alongside it, and its retries wait for the same response.
 
 use super::entry::{LogId, Types};
-use super::message::{Appended, ConsensusRequest, Installed, Voted};
+use super::message::{AppendResponse, ConsensusRequest, InstallResponse, VoteReply};
 use crate::wire;
 use atoll_ports::transport::{RpcError, Service, Transport};
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Unreachable};
@@ -27,11 +27,11 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Network {
     pub(super) transport: Arc<dyn Transport>,
     /// Delay before an unreachable node is contacted again.
-    pub(super) pause: Duration,
+    pub(super) retry_delay: Duration,
 }
 
 /// The connection to one replica.
-pub(super) struct Link {
+pub(super) struct RaftConnection {
     client: RpcClient,
     target: u64,
     /// An append that Raft abandoned before its response arrived.
@@ -42,25 +42,26 @@ pub(super) struct Link {
 struct RpcClient {
     transport: Arc<dyn Transport>,
     address: String,
-    pause: Duration,
+    retry_delay: Duration,
 }
 
 struct InFlightAppend {
     append: AppendId,
-    response: JoinHandle<Result<Appended, Unreachable>>,
+    response: JoinHandle<Result<AppendResponse, Unreachable>>,
 }
 
 /// The identity of an append: the leader's vote, the preceding entry and the last entry.
 type AppendId = (Vote<u64>, Option<LogId>, Option<LogId>);
 
-type Failed<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
+type RaftRpcError<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Link;
+    type Network = RaftConnection;
 
-    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Link {
-        let client = RpcClient { transport: self.transport.clone(), address: node.addr.clone(), pause: self.pause };
-        Link { client, target, in_flight: None }
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> RaftConnection {
+        let client =
+            RpcClient { transport: self.transport.clone(), address: node.addr.clone(), retry_delay: self.retry_delay };
+        RaftConnection { client, target, in_flight: None }
     }
 }
 
@@ -74,28 +75,28 @@ impl RpcClient {
         result.await.map_err(|failure| Unreachable::new(&failure))
     }
 
-    async fn append(self, rpc: AppendEntriesRequest<Types>) -> Result<Appended, Unreachable> {
+    async fn append(self, rpc: AppendEntriesRequest<Types>) -> Result<AppendResponse, Unreachable> {
         let heartbeat = ConsensusRequest::Append(AppendEntriesRequest { entries: vec![], ..rpc.clone() });
         let append = ConsensusRequest::Append(rpc);
         let mut response = pin!(self.call(&append, APPEND_TIMEOUT));
         loop {
             tokio::select! {
                 response = &mut response => return response,
-                () = sleep(self.pause) => {
+                () = sleep(self.retry_delay) => {
                     // The response to the heartbeat is not needed.
-                    let _ = self.call::<Appended>(&heartbeat, self.pause).await;
+                    let _ = self.call::<AppendResponse>(&heartbeat, self.retry_delay).await;
                 }
             }
         }
     }
 }
 
-impl RaftNetwork<Types> for Link {
+impl RaftNetwork<Types> for RaftConnection {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<Appended, Failed> {
+    ) -> Result<AppendResponse, RaftRpcError> {
         let Some(last) = rpc.entries.last() else {
             return Ok(self.client.call(&ConsensusRequest::Append(rpc), option.hard_ttl()).await?);
         };
@@ -109,7 +110,7 @@ impl RaftNetwork<Types> for Link {
         Ok(response.unwrap_or_else(|panic| Err(Unreachable::new(&panic)))?)
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<Voted, Failed> {
+    async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<VoteReply, RaftRpcError> {
         Ok(self.client.call(&ConsensusRequest::Vote(rpc), option.hard_ttl()).await?)
     }
 
@@ -117,8 +118,8 @@ impl RaftNetwork<Types> for Link {
         &mut self,
         rpc: InstallSnapshotRequest<Types>,
         option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Failed<InstallSnapshotError>> {
-        let installed: Installed = self.client.call(&ConsensusRequest::Install(rpc), option.hard_ttl()).await?;
+    ) -> Result<InstallSnapshotResponse<u64>, RaftRpcError<InstallSnapshotError>> {
+        let installed: InstallResponse = self.client.call(&ConsensusRequest::Install(rpc), option.hard_ttl()).await?;
         installed.map_err(|mismatch| {
             let error = RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch));
             RPCError::RemoteError(RemoteError::new(self.target, error))
@@ -126,6 +127,6 @@ impl RaftNetwork<Types> for Link {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.client.pause))
+        Backoff::new(std::iter::repeat(self.client.retry_delay))
     }
 }

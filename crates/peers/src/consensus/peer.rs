@@ -27,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(super) struct Peer {
-    pub(super) me: u64,
+    pub(super) node_id: u64,
     pub(super) address: Arc<str>,
     pub(super) raft: Raft,
     pub(super) replica: Replica,
@@ -88,13 +88,13 @@ impl Peer {
     }
 
     /// Returns the address of the last known leader.
-    pub(super) fn leader(&self) -> Option<String> {
+    pub(super) fn leader_address(&self) -> Option<String> {
         self.leader_of(&self.raft.server_metrics().borrow())
     }
 
     fn leader_of(&self, metrics: &RaftServerMetrics<u64, BasicNode>) -> Option<String> {
         let leader = metrics.current_leader?;
-        if leader == self.me {
+        if leader == self.node_id {
             // This node's address may have changed since it joined.
             return Some(self.address.to_string());
         }
@@ -106,23 +106,23 @@ impl Peer {
     /// # Errors
     /// Returns the leader's error if it rejects the request. Returns `SiteUnavailable` on timeout, in which case the
     /// request may still take effect.
-    pub(super) async fn call_leader(&self, request: &LeaderRequest, within: Duration) -> Result<LeaderReply> {
-        let until = Instant::now() + within;
+    pub(super) async fn call_leader(&self, request: &LeaderRequest, time_limit: Duration) -> Result<LeaderReply> {
+        let deadline = Instant::now() + time_limit;
         let mut changes = self.raft.server_metrics();
         let mut redirected_to = None;
         loop {
             self.check_running()?;
             let was_redirected = redirected_to.is_some();
-            let known = self.leader();
-            let failure = match redirected_to.take().or_else(|| known.clone()) {
+            let known_leader = self.leader_address();
+            let failure = match redirected_to.take().or_else(|| known_leader.clone()) {
                 None => unavailable("there is no leader"),
                 Some(address) => {
                     let replaced = changes.wait_for(|metrics| {
-                        let now = self.leader_of(metrics);
-                        now != known && now.as_deref() != Some(&*address)
+                        let current_leader = self.leader_of(metrics);
+                        current_leader != known_leader && current_leader.as_deref() != Some(&*address)
                     });
                     let reply = tokio::select! {
-                        reply = self.call_at(&address, request, until) => reply,
+                        reply = self.call_at(&address, request, deadline) => reply,
                         _ = replaced => Ok(LeaderReply::NotLeader(None)),
                     };
                     match reply {
@@ -140,7 +140,7 @@ impl Peer {
             if redirected_to.is_some() && !was_redirected {
                 continue;
             }
-            if Instant::now() + RETRY_DELAY > until {
+            if Instant::now() + RETRY_DELAY > deadline {
                 return Err(failure);
             }
             // Retry after the delay even if nothing has changed.
@@ -149,15 +149,20 @@ impl Peer {
     }
 
     /// Sends a request to one node, which may be this node.
-    pub(super) async fn call_at(&self, address: &str, request: &LeaderRequest, until: Instant) -> Result<LeaderReply> {
-        let until = until.min(Instant::now() + LEADER_REQUEST_TIMEOUT);
+    pub(super) async fn call_at(
+        &self,
+        address: &str,
+        request: &LeaderRequest,
+        deadline: Instant,
+    ) -> Result<LeaderReply> {
+        let deadline = deadline.min(Instant::now() + LEADER_REQUEST_TIMEOUT);
         if *address == *self.address {
-            let call = timeout_at(until, self.handle_as_leader(request.clone()));
+            let call = timeout_at(deadline, self.handle_as_leader(request.clone()));
             return call.await.unwrap_or_else(|_| Err(unavailable("the leader cannot reach a majority")));
         }
         let message = wire::encode(&ConsensusRequest::ToLeader(request.clone()))?;
-        let within = until.saturating_duration_since(Instant::now());
-        wire::decode(&self.transport.call(address, Service::Consensus, message, within).await?)
+        let time_limit = deadline.saturating_duration_since(Instant::now());
+        wire::decode(&self.transport.call(address, Service::Consensus, message, time_limit).await?)
     }
 
     /// Handles a request if this node is the leader.
@@ -192,7 +197,7 @@ impl Peer {
     async fn read_index(&self) -> Result<LeaderReply> {
         use openraft::error::CheckIsLeaderError::{ForwardToLeader, QuorumNotEnough};
         match self.raft.get_read_log_id().await {
-            Ok((upto, _)) => Ok(LeaderReply::Index(upto.map_or(0, |upto| upto.index))),
+            Ok((read_log_id, _)) => Ok(LeaderReply::Index(read_log_id.map_or(0, |read_log_id| read_log_id.index))),
             Err(RaftError::APIError(ForwardToLeader(other))) => Ok(redirect(other)),
             Err(RaftError::APIError(QuorumNotEnough(_))) => Err(unavailable("the leader cannot reach a majority")),
             Err(RaftError::Fatal(fatal)) => Err(stopped(&fatal)),

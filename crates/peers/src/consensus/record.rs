@@ -22,10 +22,10 @@ pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
 pub(super) fn decode<T: DeserializeOwned>(description: &str, bytes: &[u8]) -> Result<T> {
     let corrupted =
         |reason: &str| Error::new(ErrorKind::DataCorrupted, format!("{description} is corrupted: {reason}"));
-    let Some((check, body)) = bytes.split_first_chunk::<CHECKSUM_LEN>() else {
+    let Some((checksum, body)) = bytes.split_first_chunk::<CHECKSUM_LEN>() else {
         return Err(corrupted("record is too short"));
     };
-    if u32::from_le_bytes(*check) != crc32fast::hash(body) {
+    if u32::from_le_bytes(*checksum) != crc32fast::hash(body) {
         return Err(corrupted("checksum mismatch"));
     }
     wire::decode(body).map_err(|error| match error.kind() {
@@ -99,11 +99,11 @@ mod tests {
         let value = (7u64, Value::from(vec![1, 2, 3]));
         let bytes = encode(&value)?;
         assert_eq!(decode::<(u64, Value)>("the pair", &bytes)?, value);
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             let mut corrupted = bytes.clone();
-            corrupted[at] ^= 1;
-            assert!(decode::<(u64, Value)>("the pair", &corrupted).is_err(), "byte {at}");
-            assert!(decode::<(u64, Value)>("the pair", &bytes[..at]).is_err(), "cut at {at}");
+            corrupted[offset] ^= 1;
+            assert!(decode::<(u64, Value)>("the pair", &corrupted).is_err(), "byte {offset}");
+            assert!(decode::<(u64, Value)>("the pair", &bytes[..offset]).is_err(), "cut at {offset}");
         }
         let newer = [&[u8::MAX], &bytes[CHECKSUM_LEN + 1..]].concat();
         let newer = [&crc32fast::hash(&newer).to_le_bytes(), &newer[..]].concat();

@@ -12,7 +12,7 @@
 
 use super::disk::Disk;
 use super::entry::{Batch, Command, CommitId, LogId, Membership, StorageError, Types};
-use super::log::{ArrivalTimes, StoredIndex, failed};
+use super::log::{ArrivalTimes, StoredIndex, to_storage_error};
 use super::record::{self, Value};
 use super::state::{CommitOutcome, Head, State};
 use atoll_model::{Error, Result, Timestamp};
@@ -43,7 +43,7 @@ pub(super) struct Replica(Arc<Shared>);
 struct Shared {
     disk: Disk,
     space: Arc<Space>,
-    applied: RwLock<Applied>,
+    applied: RwLock<AppliedState>,
     index: watch::Sender<u64>,
     register: watch::Sender<Option<Register>>,
     arrivals: ArrivalTimes,
@@ -52,13 +52,13 @@ struct Shared {
     register_arrived_at: Mutex<Instant>,
 }
 
-struct Applied {
+struct AppliedState {
     position: Position,
     state: State,
     /// The number of commits started on this node.
     commits_started: u64,
     /// The commits whose outcome is not known yet, with their waiters.
-    open: BTreeMap<CommitId, oneshot::Sender<CommitOutcome>>,
+    pending_commits: BTreeMap<CommitId, oneshot::Sender<CommitOutcome>>,
 }
 
 /// A commit whose outcome is not known yet.
@@ -101,8 +101,12 @@ impl Replica {
         }
         stored.set(position.index());
         let (index, register) = (watch::Sender::new(position.index()), watch::Sender::new(head.register));
-        let applied =
-            RwLock::new(Applied { position, state: State { head, values }, commits_started: 0, open: BTreeMap::new() });
+        let applied = RwLock::new(AppliedState {
+            position,
+            state: State { head, values },
+            commits_started: 0,
+            pending_commits: BTreeMap::new(),
+        });
         let register_arrived_at = Mutex::new(Instant::now());
         Ok(Replica(Arc::new(Shared { disk, space, applied, index, register, arrivals, stored, register_arrived_at })))
     }
@@ -134,16 +138,17 @@ impl Replica {
 
     /// Registers a commit in `epoch`. Each committing transaction has one, so their number is bounded by the number of
     /// sessions.
-    pub(super) fn open_commit(&self, epoch: u64, run: u64) -> PendingCommit {
+    pub(super) fn open_commit(&self, epoch: u64, incarnation_id: u64) -> PendingCommit {
         let (sender, outcome) = oneshot::channel();
         let mut applied = self.0.applied.write();
         applied.commits_started += 1;
-        let id = CommitId { epoch, run, number: applied.commits_started };
-        let first = applied.open.range(CommitId { number: 0, ..id }..id).next().map_or(id, |(first, _)| *first);
+        let id = CommitId { epoch, incarnation_id, number: applied.commits_started };
+        let first =
+            applied.pending_commits.range(CommitId { number: 0, ..id }..id).next().map_or(id, |(first, _)| *first);
         match applied.state.head.outcome(&id) {
             // The send cannot fail, because the receiver is still in scope.
             Some(outcome) => drop(sender.send(outcome)),
-            None => drop(applied.open.insert(id, sender)),
+            None => drop(applied.pending_commits.insert(id, sender)),
         }
         PendingCommit { id, completed_below: first.number, outcome }
     }
@@ -169,7 +174,7 @@ impl Replica {
     /// Applies entries in memory. Returns the changes for the store and the number of entries.
     fn apply_in_memory(&self, entries: impl Iterator<Item = Entry<Types>>) -> (Changes, usize) {
         let mut applied = self.0.applied.write();
-        let Applied { position, state, .. } = &mut *applied;
+        let AppliedState { position, state, .. } = &mut *applied;
         let (mut touched, mut count) = (BTreeSet::new(), 0);
         for entry in entries {
             count += 1;
@@ -183,7 +188,7 @@ impl Replica {
                         });
                     }
                     if commands.iter().any(|command| matches!(command, Command::Propose(_))) {
-                        *self.0.register_arrived_at.lock() = self.0.arrivals.of(entry.log_id.index);
+                        *self.0.register_arrived_at.lock() = self.0.arrivals.arrival_time(entry.log_id.index);
                     }
                 }
                 EntryPayload::Membership(membership) => {
@@ -216,10 +221,10 @@ impl Replica {
 
     /// Wakes the waiters for the newly applied state. The state lock is held here, so no code may take that lock while
     /// it borrows one of the watches.
-    fn notify_waiters(&self, applied: &mut Applied) {
+    fn notify_waiters(&self, applied: &mut AppliedState) {
         self.0.index.send_replace(applied.position.index());
         let register = applied.state.head.register;
-        self.0.register.send_if_modified(|known| std::mem::replace(known, register) != register);
+        self.0.register.send_if_modified(|current| std::mem::replace(current, register) != register);
         applied.resolve_commits();
     }
 
@@ -235,12 +240,12 @@ impl Position {
     }
 }
 
-impl Applied {
+impl AppliedState {
     /// Notifies the waiter of each commit whose outcome is now known.
     fn resolve_commits(&mut self) {
-        let outcomes = self.open.keys().filter_map(|id| Some((*id, self.state.head.outcome(id)?)));
+        let outcomes = self.pending_commits.keys().filter_map(|id| Some((*id, self.state.head.outcome(id)?)));
         for (id, outcome) in outcomes.collect::<Vec<_>>() {
-            if let Some(sender) = self.open.remove(&id) {
+            if let Some(sender) = self.pending_commits.remove(&id) {
                 // The waiter may have been cancelled.
                 let _ = sender.send(outcome);
             }
@@ -263,8 +268,8 @@ impl StateImage {
     }
 }
 
-fn state_machine(verb: ErrorVerb) -> impl Fn(Error) -> StorageError {
-    failed(ErrorSubject::StateMachine, verb)
+fn state_machine_error(verb: ErrorVerb) -> impl Fn(Error) -> StorageError {
+    to_storage_error(ErrorSubject::StateMachine, verb)
 }
 
 impl RaftStateMachine<Types> for Replica {
@@ -281,7 +286,7 @@ impl RaftStateMachine<Types> for Replica {
         I::IntoIter: OptionalSend,
     {
         let (changes, count) = self.apply_in_memory(entries.into_iter());
-        self.store(changes, false).await.map_err(state_machine(ErrorVerb::Write))?;
+        self.store(changes, false).await.map_err(state_machine_error(ErrorVerb::Write))?;
         Ok(vec![(); count])
     }
 
@@ -307,7 +312,7 @@ impl RaftStateMachine<Types> for Replica {
             self.store(self.replace(position, state), true).await
         };
         let installed = installed.await.inspect_err(|_| self.0.stored.mark_failed());
-        installed.map_err(failed(ErrorSubject::Snapshot(Some(meta.signature())), ErrorVerb::Write))
+        installed.map_err(to_storage_error(ErrorSubject::Snapshot(Some(meta.signature())), ErrorVerb::Write))
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError> {
@@ -316,12 +321,12 @@ impl RaftStateMachine<Types> for Replica {
         if image.position.last.is_none() {
             return Ok(None);
         }
-        image.snapshot().map(Some).map_err(state_machine(ErrorVerb::Read))
+        image.snapshot().map(Some).map_err(state_machine_error(ErrorVerb::Read))
     }
 }
 
 impl RaftSnapshotBuilder<Types> for StateImage {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError> {
-        self.snapshot().map_err(state_machine(ErrorVerb::Read))
+        self.snapshot().map_err(state_machine_error(ErrorVerb::Read))
     }
 }

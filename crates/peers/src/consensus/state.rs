@@ -64,8 +64,8 @@ impl State {
     /// Applies a command, and calls `touched` for each key that it sets or removes.
     pub(super) fn apply(&mut self, command: &Command, mut touched: impl FnMut(&[u8])) {
         match command {
-            Command::CreateCluster(founding) => {
-                let InitialState { cluster, values } = &**founding;
+            Command::CreateCluster(initial_state) => {
+                let InitialState { cluster, values } = &**initial_state;
                 if self.head.cluster.is_some() {
                     return;
                 }
@@ -85,11 +85,11 @@ impl State {
                 }
             }
             Command::Commit(_) => {}
-            Command::Fence { epoch, run } => {
+            Command::Fence { epoch, incarnation_id } => {
                 if *epoch == self.head.epoch()
-                    && let Some(runs) = self.head.epochs.get_mut(epoch)
+                    && let Some(incarnations) = self.head.epochs.get_mut(epoch)
                 {
-                    runs.entry(*run).or_default().fenced = true;
+                    incarnations.entry(*incarnation_id).or_default().fenced = true;
                 }
             }
             Command::Propose(proposal) => {
@@ -116,8 +116,8 @@ impl Head {
         if id.epoch != self.epoch() {
             return false;
         }
-        let Some(runs) = self.epochs.get_mut(&id.epoch) else { return false };
-        let applied = runs.entry(id.run).or_default();
+        let Some(incarnations) = self.epochs.get_mut(&id.epoch) else { return false };
+        let applied = incarnations.entry(id.incarnation_id).or_default();
         if applied.fenced || id.number < applied.completed_below || !applied.numbers.insert(id.number) {
             return false;
         }
@@ -132,11 +132,11 @@ impl Head {
     /// applied.
     pub(super) fn outcome(&self, id: &CommitId) -> Option<CommitOutcome> {
         let has_ended = id.epoch < self.epoch();
-        let Some(runs) = self.epochs.get(&id.epoch) else {
-            let forgotten = self.epochs.first_key_value().is_some_and(|(oldest, _)| id.epoch < *oldest);
-            return has_ended.then_some(if forgotten { CommitOutcome::Unknown } else { CommitOutcome::Rejected });
+        let Some(incarnations) = self.epochs.get(&id.epoch) else {
+            let is_evicted = self.epochs.first_key_value().is_some_and(|(oldest, _)| id.epoch < *oldest);
+            return has_ended.then_some(if is_evicted { CommitOutcome::Unknown } else { CommitOutcome::Rejected });
         };
-        let applied = runs.get(&id.run);
+        let applied = incarnations.get(&id.incarnation_id);
         if applied.is_some_and(|applied| applied.numbers.contains(&id.number)) {
             return Some(CommitOutcome::Applied);
         }
@@ -152,13 +152,13 @@ mod tests {
     use atoll_protocol::election::holder::Proposal;
     use std::sync::Arc;
 
-    fn commit(epoch: u64, run: u64, number: u64, completed_below: u64) -> Command {
+    fn commit(epoch: u64, incarnation_id: u64, number: u64, completed_below: u64) -> Command {
         let changes = vec![(b"last".to_vec(), Some(number.to_le_bytes().to_vec().into()))];
-        Command::Commit(Arc::new(Commit { id: CommitId { epoch, run, number }, completed_below, changes }))
+        Command::Commit(Arc::new(Commit { id: CommitId { epoch, incarnation_id, number }, completed_below, changes }))
     }
 
     fn begin(state: &mut State, epoch: u64) {
-        let holder = Incarnation { node: NodeId(1), run: 1 };
+        let holder = Incarnation { node: NodeId(1), number: 1 };
         let value = Register { epoch, holder, renewal: 0, proposed_by: holder };
         state.apply(&Command::Propose(Proposal { expected: state.head.register, value }), |_| {});
         assert_eq!(state.head.epoch(), epoch);
@@ -171,8 +171,8 @@ mod tests {
         touched > 0
     }
 
-    fn outcome(state: &State, epoch: u64, run: u64, number: u64) -> Option<CommitOutcome> {
-        state.head.outcome(&CommitId { epoch, run, number })
+    fn outcome(state: &State, epoch: u64, incarnation_id: u64, number: u64) -> Option<CommitOutcome> {
+        state.head.outcome(&CommitId { epoch, incarnation_id, number })
     }
 
     #[test]
@@ -185,7 +185,7 @@ mod tests {
         assert!(apply(&mut state, &commit(1, 7, 1, 1)), "commits may be applied out of order");
         assert!(!apply(&mut state, &commit(1, 7, 2, 1)), "a commit must not be applied twice");
         assert!(apply(&mut state, &commit(1, 8, 3, 1)), "each incarnation has its own sequence numbers");
-        state.apply(&Command::Fence { epoch: 1, run: 8 }, |_| {});
+        state.apply(&Command::Fence { epoch: 1, incarnation_id: 8 }, |_| {});
         assert!(!apply(&mut state, &commit(1, 8, 4, 1)), "fenced");
         assert_eq!(
             (outcome(&state, 1, 8, 3), outcome(&state, 1, 8, 4)),
@@ -216,12 +216,12 @@ mod tests {
     #[test]
     fn cluster_is_created_only_once() {
         let mut state = State::default();
-        let found = |cluster, value: &[u8]| {
+        let create_cluster = |cluster, value: &[u8]| {
             let values = vec![(b"catalog".to_vec(), value.to_vec().into())];
             Command::CreateCluster(Arc::new(InitialState { cluster: ClusterId(cluster), values }))
         };
-        assert!(apply(&mut state, &found(1, b"a")));
-        assert!(!apply(&mut state, &found(2, b"b")));
+        assert!(apply(&mut state, &create_cluster(1, b"a")));
+        assert!(!apply(&mut state, &create_cluster(2, b"b")));
         assert_eq!((state.head.cluster, state.values[&b"catalog"[..]].to_vec()), (Some(ClusterId(1)), b"a".to_vec()));
     }
 }

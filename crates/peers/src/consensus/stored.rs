@@ -24,7 +24,7 @@ impl StoredState {
     /// # Errors
     /// Returns `DataCorrupted`, `NotSupported` or `Io` if the store cannot be read.
     pub async fn read(store: &Arc<Store>) -> Result<StoredState> {
-        let disk = Disk::of(store.clone());
+        let disk = Disk::new(store.clone());
         let mut log = Log::open(disk.clone())?;
         let mut replica = Replica::open(disk, log.arrivals.clone(), log.stored.clone())?;
         let state = StorageHelper::new(&mut log, &mut replica).get_membership().await.map_err(|error| {

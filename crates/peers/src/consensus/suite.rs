@@ -2,7 +2,7 @@
 
 use super::disk::Disk;
 use super::entry::{StorageError, Types};
-use super::log::{ArrivalTimes, Log, StoredIndex, failed};
+use super::log::{ArrivalTimes, Log, StoredIndex, to_storage_error};
 use super::replica::Replica;
 use atoll_model::Result;
 use atoll_storage::{Store, StoreOptions};
@@ -25,10 +25,10 @@ impl StoreBuilder<Types, Log, Replica> for Builder {
             for space in [super::log::SPACE, super::replica::SPACE] {
                 store.purge(&store.space(space)?, b"", 0).await?;
             }
-            let disk = Disk::of(store.clone());
+            let disk = Disk::new(store.clone());
             Ok(((), Log::open(disk.clone())?, Replica::open(disk, ArrivalTimes::default(), StoredIndex::default())?))
         };
-        built.await.map_err(failed(ErrorSubject::Store, ErrorVerb::Read))
+        built.await.map_err(to_storage_error(ErrorSubject::Store, ErrorVerb::Read))
     }
 }
 

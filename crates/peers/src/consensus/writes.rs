@@ -30,9 +30,9 @@ struct QueuedCommand {
 }
 
 impl WriteQueue {
-    pub(super) fn begin(peer: Peer) -> WriteQueue {
-        let (queue, waiting) = mpsc::channel(QUEUE_CAPACITY);
-        tokio::spawn(run(peer, waiting));
+    pub(super) fn start(peer: Peer) -> WriteQueue {
+        let (queue, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        tokio::spawn(run(peer, receiver));
         WriteQueue(queue)
     }
 
@@ -49,15 +49,15 @@ impl WriteQueue {
     }
 }
 
-async fn run(peer: Peer, mut waiting: mpsc::Receiver<QueuedCommand>) {
+async fn run(peer: Peer, mut receiver: mpsc::Receiver<QueuedCommand>) {
     let mut in_flight = FuturesUnordered::new();
     let mut next = None;
     loop {
         tokio::select! {
             Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
-            first = next_command(&mut next, &mut waiting), if in_flight.len() < MAX_IN_FLIGHT => {
+            first = next_command(&mut next, &mut receiver), if in_flight.len() < MAX_IN_FLIGHT => {
                 let Some(first) = first else { break };
-                in_flight.push(submit_batch(&peer, collect_batch(first, &mut next, &mut waiting)));
+                in_flight.push(submit_batch(&peer, collect_batch(first, &mut next, &mut receiver)));
             }
         }
     }
@@ -66,11 +66,11 @@ async fn run(peer: Peer, mut waiting: mpsc::Receiver<QueuedCommand>) {
 
 async fn next_command(
     next: &mut Option<QueuedCommand>,
-    waiting: &mut mpsc::Receiver<QueuedCommand>,
+    receiver: &mut mpsc::Receiver<QueuedCommand>,
 ) -> Option<QueuedCommand> {
     match next.take() {
         Some(queued) => Some(queued),
-        None => waiting.recv().await,
+        None => receiver.recv().await,
     }
 }
 
@@ -78,11 +78,11 @@ async fn next_command(
 fn collect_batch(
     first: QueuedCommand,
     next: &mut Option<QueuedCommand>,
-    waiting: &mut mpsc::Receiver<QueuedCommand>,
+    receiver: &mut mpsc::Receiver<QueuedCommand>,
 ) -> Vec<QueuedCommand> {
     let mut bytes = first.command.size();
     let mut all = vec![first];
-    while let Ok(queued) = waiting.try_recv() {
+    while let Ok(queued) = receiver.try_recv() {
         bytes += queued.command.size();
         if bytes > MAX_ENTRY_BYTES {
             *next = Some(queued);

@@ -35,7 +35,7 @@ const MAX_POSITION_WAIT: Duration = Duration::from_secs(1);
 pub(super) enum ElectionRequest {
     /// Polls a node's liveness and log position. The node responds with a [`CandidateStatus`] once its log has reached
     /// `at_least`, or after `max_wait`.
-    Poll { at_least: Position, within: Duration },
+    Poll { at_least: Position, max_wait: Duration },
     /// Requests that the coordinator make a nomination, and hand over if another node is nominated. The response is the
     /// [`Nomination`].
     Elect(Policy),
@@ -44,20 +44,20 @@ pub(super) enum ElectionRequest {
 /// The incarnation and log position of a live node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct CandidateStatus {
-    pub(super) run: Incarnation,
+    pub(super) incarnation: Incarnation,
     position: Position,
 }
 
 /// A nomination, with the incarnation of each live node.
 pub(super) struct NominationResult {
     pub(super) nomination: Nomination,
-    runs: BTreeMap<NodeId, Incarnation>,
+    incarnations: BTreeMap<NodeId, Incarnation>,
 }
 
 impl NominationResult {
     /// Returns the incarnation of the nominee.
     pub(super) fn nominee(&self) -> Option<Incarnation> {
-        self.runs.get(&self.nomination.nominee()?).copied()
+        self.incarnations.get(&self.nomination.nominee()?).copied()
     }
 }
 
@@ -87,12 +87,15 @@ impl Electorate {
             incumbent,
             excluded,
             quorum: voters.len() / 2 + 1,
-            random: rand::random(),
+            random_seed: rand::random(),
             timeouts: self.options.timeouts,
             margin: self.options.margin,
         });
         tracing::debug!(%nomination);
-        NominationResult { nomination, runs: statuses.into_iter().map(|(node, status)| (node, status.run)).collect() }
+        NominationResult {
+            nomination,
+            incarnations: statuses.into_iter().map(|(node, status)| (node, status.incarnation)).collect(),
+        }
     }
 
     /// Waits until the successor's log has everything that this node's log has.
@@ -100,12 +103,12 @@ impl Electorate {
     /// # Errors
     /// Returns `SiteUnavailable` on timeout, or if a different incarnation responds.
     pub(super) async fn catch_up(&self, successor: Incarnation) -> Result<()> {
-        let until = Instant::now() + self.options.handover;
-        let wanted = self.registry.position();
-        while Instant::now() < until {
-            match self.poll_node(successor.node, wanted, MAX_POSITION_WAIT).await {
-                Ok(status) if status.run != successor => break,
-                Ok(status) if status.position >= wanted => return Ok(()),
+        let deadline = Instant::now() + self.options.handover;
+        let target_position = self.registry.position();
+        while Instant::now() < deadline {
+            match self.poll_node(successor.node, target_position, MAX_POSITION_WAIT).await {
+                Ok(status) if status.incarnation != successor => break,
+                Ok(status) if status.position >= target_position => return Ok(()),
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(node = %successor.node, %error, "successor is not responding");
@@ -120,14 +123,14 @@ impl Electorate {
     ///
     /// # Errors
     /// Returns `AdminShutdown` if this node is no longer a member.
-    pub(super) async fn local_status(&self, at_least: Position, within: Duration) -> Result<CandidateStatus> {
-        let until = Instant::now() + within.min(MAX_POSITION_WAIT);
+    pub(super) async fn local_status(&self, at_least: Position, max_wait: Duration) -> Result<CandidateStatus> {
+        let deadline = Instant::now() + max_wait.min(MAX_POSITION_WAIT);
         loop {
             if self.members.is_terminated() {
                 return Err(Error::new(ErrorKind::AdminShutdown, "this node has left the cluster"));
             }
-            let status = CandidateStatus { run: self.members.me(), position: self.registry.position() };
-            if status.position >= at_least || until <= Instant::now() {
+            let status = CandidateStatus { incarnation: self.members.me(), position: self.registry.position() };
+            if status.position >= at_least || deadline <= Instant::now() {
                 return Ok(status);
             }
             tokio::time::sleep(POSITION_CHECK_INTERVAL).await;
@@ -138,9 +141,9 @@ impl Electorate {
     async fn live_statuses(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, CandidateStatus> {
         let mut statuses = self.poll_nodes(nodes.iter().copied(), Position::default()).await;
         let latest = statuses.values().map(|status| status.position).max().unwrap_or_default();
-        let behind = statuses.iter().filter(|(_, status)| status.position < latest);
-        let behind: Vec<NodeId> = behind.map(|(node, _)| *node).collect();
-        let mut caught_up = self.poll_nodes(behind, latest).await;
+        let lagging = statuses.iter().filter(|(_, status)| status.position < latest);
+        let lagging: Vec<NodeId> = lagging.map(|(node, _)| *node).collect();
+        let mut caught_up = self.poll_nodes(lagging, latest).await;
         caught_up.values_mut().for_each(|status| status.position = status.position.min(latest));
         statuses.extend(caught_up);
         statuses
@@ -151,8 +154,8 @@ impl Electorate {
         nodes: impl IntoIterator<Item = NodeId>,
         at_least: Position,
     ) -> BTreeMap<NodeId, CandidateStatus> {
-        let ask = async |node| (node, self.poll_node(node, at_least, self.options.poll_timeout).await);
-        let responses = join_all(nodes.into_iter().map(ask)).await;
+        let poll = async |node| (node, self.poll_node(node, at_least, self.options.poll_timeout).await);
+        let responses = join_all(nodes.into_iter().map(poll)).await;
         let status = |(node, response): (NodeId, Result<CandidateStatus>)| match response {
             Ok(status) => Some((node, status)),
             Err(error) => {
@@ -164,12 +167,12 @@ impl Electorate {
     }
 
     /// Polls one node, which may be this node. With the default position, it responds immediately.
-    async fn poll_node(&self, node: NodeId, at_least: Position, within: Duration) -> Result<CandidateStatus> {
+    async fn poll_node(&self, node: NodeId, at_least: Position, max_wait: Duration) -> Result<CandidateStatus> {
         if node == self.members.me().node {
-            return self.local_status(at_least, within).await;
+            return self.local_status(at_least, max_wait).await;
         }
-        let request = wire::encode(&ElectionRequest::Poll { at_least, within })?;
-        let timeout = if at_least == Position::default() { within } else { within + self.options.poll_timeout };
+        let request = wire::encode(&ElectionRequest::Poll { at_least, max_wait })?;
+        let timeout = if at_least == Position::default() { max_wait } else { max_wait + self.options.poll_timeout };
         wire::decode(&self.members.call_election(node, &request, timeout).await?)
     }
 }

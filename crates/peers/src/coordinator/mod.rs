@@ -127,8 +127,8 @@ impl Role {
 
 /// One node's participation in the coordinator election.
 pub struct Coordination {
-    this: Weak<Coordination>,
-    me: Incarnation,
+    weak_self: Weak<Coordination>,
+    incarnation: Incarnation,
     electorate: Arc<Electorate>,
     alarm: Alarm,
     machine: Mutex<Holder>,
@@ -137,26 +137,30 @@ pub struct Coordination {
 
 impl Coordination {
     /// Starts participating in elections, until the result is dropped. Requires a tokio runtime.
-    pub fn begin(options: Options, registry: Arc<dyn Registry>, members: Arc<Members>) -> Arc<Coordination> {
-        let (me, alarm) = (members.me(), Alarm::new());
+    pub fn start(options: Options, registry: Arc<dyn Registry>, members: Arc<Members>) -> Arc<Coordination> {
+        let (incarnation, alarm) = (members.me(), Alarm::new());
         let mut register = registry.register();
-        let known = *register.borrow_and_update();
-        let machine = Holder::begin(alarm.now(), options.holder(), me, known);
-        let role = Role::of(&machine, me, alarm.now());
+        let current = *register.borrow_and_update();
+        let machine = Holder::begin(alarm.now(), options.holder(), incarnation, current);
+        let role = Role::of(&machine, incarnation, alarm.now());
         let coordination = Arc::new_cyclic(|this: &Weak<Coordination>| Coordination {
-            this: this.clone(),
-            me,
+            weak_self: this.clone(),
+            incarnation,
             electorate: Arc::new(Electorate { options, registry, members }),
             alarm,
             machine: Mutex::new(machine),
             role: watch::Sender::new(role),
         });
-        coordination.electorate.members.set_election_handler(coordination.this.clone());
+        coordination.electorate.members.set_election_handler(coordination.weak_self.clone());
         Alarm::spawn(&coordination);
-        tokio::spawn(watch_register(coordination.this.clone(), coordination.electorate.registry.clone(), register));
+        tokio::spawn(watch_register(
+            coordination.weak_self.clone(),
+            coordination.electorate.registry.clone(),
+            register,
+        ));
         // The `raft` policy never replaces a running coordinator.
         if options.policy != Policy::Raft {
-            tokio::spawn(review(coordination.this.clone(), options));
+            tokio::spawn(review(coordination.weak_self.clone(), options));
         }
         coordination
     }
@@ -180,9 +184,9 @@ impl Coordination {
     }
 
     /// Returns the remaining time for which nodes authorized by coordinators before the current one may still act.
-    pub fn grace(&self) -> Duration {
+    pub fn remaining_grace(&self) -> Duration {
         let (machine, now) = (self.machine.lock(), self.alarm.now());
-        machine.grace().since(now)
+        machine.grace_until().since(now)
     }
 
     /// Reports that this node's work as coordinator in `epoch` was interrupted. If it still holds that epoch, it
@@ -201,12 +205,12 @@ impl Coordination {
         let role = *self.role.borrow();
         match role {
             Role::Follower { node, .. } => {
-                let question = wire::encode(&ElectionRequest::Elect(policy))?;
+                let request = wire::encode(&ElectionRequest::Elect(policy))?;
                 // A nomination takes at most three poll timeouts. The rest allows for the round trip.
-                let within = self.electorate.options.poll_timeout * 5;
-                wire::decode(&self.electorate.members.call_election(node, &question, within).await?)
+                let time_limit = self.electorate.options.poll_timeout * 5;
+                wire::decode(&self.electorate.members.call_election(node, &request, time_limit).await?)
             }
-            Role::Coordinator { .. } | Role::Vacant => Ok(self.elect_here(policy).await),
+            Role::Coordinator { .. } | Role::Vacant => Ok(self.elect_locally(policy).await),
         }
     }
 
@@ -216,9 +220,9 @@ impl Coordination {
         let mut role = self.role();
         let Electorate { options, members, .. } = &*self.electorate;
         while let Some(epoch) = self.held_epoch() {
-            let others = self.electorate.nominate(options.policy, None, &BTreeSet::from([self.me.node])).await;
-            let Some(successor) = others.nominee() else {
-                return tracing::info!(outcome = %others.nomination.outcome, "no node is available to take over as coordinator");
+            let result = self.electorate.nominate(options.policy, None, &BTreeSet::from([self.incarnation.node])).await;
+            let Some(successor) = result.nominee() else {
+                return tracing::info!(outcome = %result.nomination.outcome, "no node is available to take over as coordinator");
             };
             self.step(Input::HandOver(successor));
             let takeover = role.wait_for(|role| matches!(role, Role::Follower { epoch: later, .. } if *later > epoch));
@@ -231,17 +235,19 @@ impl Coordination {
                 }
                 // All nodes may be stopping at the same time. If this node is still the coordinator, try another
                 // successor.
-                () = members.until_gone(successor.node) => {
+                () = members.wait_until_left_or_down(successor.node) => {
                     tracing::info!(node = %successor.node, "successor stopped before taking over as coordinator");
                 }
             }
         }
     }
 
-    async fn elect_here(&self, policy: Policy) -> Nomination {
-        let incumbent = self.held_epoch().map(|_| self.me.node);
+    async fn elect_locally(&self, policy: Policy) -> Nomination {
+        let incumbent = self.held_epoch().map(|_| self.incarnation.node);
         let nominated = self.electorate.nominate(policy, incumbent, &BTreeSet::new()).await;
-        if let Some(successor) = nominated.nominee().filter(|successor| incumbent.is_some() && *successor != self.me) {
+        if let Some(successor) =
+            nominated.nominee().filter(|successor| incumbent.is_some() && *successor != self.incarnation)
+        {
             tracing::info!(node = %successor.node, %policy, "handing over the coordinator role");
             self.step(Input::HandOver(successor));
         }
@@ -254,9 +260,9 @@ impl Coordination {
             let now = self.alarm.now();
             let effects = machine.step(now, input);
             // Publish the role under the lock, so that changes are published in order.
-            let role = Role::of(&machine, self.me, now);
-            if self.role.send_if_modified(|known| std::mem::replace(known, role) != role) {
-                tracing::info!(me = %self.me, "this node {role}");
+            let role = Role::of(&machine, self.incarnation, now);
+            if self.role.send_if_modified(|current| std::mem::replace(current, role) != role) {
+                tracing::info!(me = %self.incarnation, "this node {role}");
             }
             effects
         };
@@ -265,7 +271,7 @@ impl Coordination {
     }
 
     fn execute_effect(&self, effect: Effect) {
-        let (this, electorate) = (self.this.clone(), self.electorate.clone());
+        let (this, electorate) = (self.weak_self.clone(), self.electorate.clone());
         match effect {
             Effect::Propose(proposal) => drop(tokio::spawn(propose(electorate, proposal))),
             // These are already published through the role.
@@ -292,14 +298,14 @@ async fn propose(electorate: Arc<Electorate>, proposal: Proposal) {
 
 /// Makes a nomination for a vacancy. While fewer nodes than a quorum are alive, it retries until the state machine's
 /// next request is due.
-async fn nominate(this: Weak<Coordination>, electorate: Arc<Electorate>, question: u64, excluded: BTreeSet<NodeId>) {
+async fn nominate(this: Weak<Coordination>, electorate: Arc<Electorate>, request_id: u64, excluded: BTreeSet<NodeId>) {
     let Options { lease, poll_timeout, policy, .. } = electorate.options;
     let next_request_at = Instant::now() + lease;
     loop {
         let nomination = electorate.nominate(policy, None, &excluded).await.nomination;
         let Some(this) = this.upgrade() else { return };
-        if !matches!(nomination.outcome, Outcome::TooFew { .. }) || next_request_at <= Instant::now() {
-            return this.step(Input::nominated(question, &nomination, this.me.node));
+        if !matches!(nomination.outcome, Outcome::NoQuorum { .. }) || next_request_at <= Instant::now() {
+            return this.step(Input::nominated(request_id, &nomination, this.incarnation.node));
         }
         drop(this);
         tokio::time::sleep(poll_timeout).await;
@@ -336,7 +342,7 @@ async fn review(this: Weak<Coordination>, options: Options) {
         tokio::time::sleep(options.review_interval).await;
         let Some(this) = this.upgrade() else { return };
         if this.held_epoch().is_some() {
-            this.elect_here(options.policy).await;
+            this.elect_locally(options.policy).await;
         }
     }
 }
@@ -358,21 +364,24 @@ impl Driver for Coordination {
 /// Handles election requests from peers, which arrive through [`Members`].
 #[dyn_async]
 impl RpcHandler for Coordination {
-    async fn handle_call(&self, _from: NodeId, question: Bytes) -> Result<Bytes> {
-        match wire::decode(&question)? {
-            ElectionRequest::Poll { at_least, within } => {
-                wire::encode(&self.electorate.local_status(at_least, within).await?)
+    async fn handle_call(&self, _from: NodeId, request: Bytes) -> Result<Bytes> {
+        match wire::decode(&request)? {
+            ElectionRequest::Poll { at_least, max_wait: time_limit } => {
+                wire::encode(&self.electorate.local_status(at_least, time_limit).await?)
             }
             ElectionRequest::Elect(_) if self.held_epoch().is_none() => {
                 Err(Error::new(ErrorKind::CoordinatorChanged, "this node is no longer the coordinator"))
             }
-            ElectionRequest::Elect(policy) => wire::encode(&self.elect_here(policy).await),
+            ElectionRequest::Elect(policy) => wire::encode(&self.elect_locally(policy).await),
         }
     }
 }
 
 impl fmt::Debug for Coordination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Coordination").field("me", &self.me).field("role", &*self.role.borrow()).finish_non_exhaustive()
+        f.debug_struct("Coordination")
+            .field("me", &self.incarnation)
+            .field("role", &*self.role.borrow())
+            .finish_non_exhaustive()
     }
 }

@@ -4,10 +4,10 @@
 
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId};
 
-pub(super) fn wrong_node(owner: NodeId, me: NodeId) -> Error {
-    let message = format!("the data directory belongs to node {owner}, not to node {me}");
+pub(super) fn wrong_node(owner: NodeId, node_id: NodeId) -> Error {
+    let message = format!("the data directory belongs to node {owner}, not to node {node_id}");
     Error::new(ErrorKind::NotInPrerequisiteState, message)
-        .hint(format!("Start it with --node-id {owner}, or give node {me} its own or an empty data directory."))
+        .hint(format!("Start it with --node-id {owner}, or give node {node_id} its own or an empty data directory."))
 }
 
 pub(super) fn diverged(node: NodeId, peer: NodeId) -> Error {
@@ -24,13 +24,13 @@ other lacks."
 }
 
 pub(super) fn second_cluster(
-    me: NodeId,
+    node_id: NodeId,
     local_cluster: ClusterId,
     remote_cluster: ClusterId,
     caller: NodeId,
     address: &str,
 ) -> Error {
-    let message = format!("this node has stopped serving because another cluster has a node {me} at its address");
+    let message = format!("this node has stopped serving because another cluster has a node {node_id} at its address");
     Error::new(ErrorKind::CannotConnectNow, message)
         .detail(format!(
             "This node created cluster {local_cluster}, but node {caller} of cluster {remote_cluster} considers it a member."

@@ -9,7 +9,7 @@
 mod errors;
 mod state;
 
-pub use atoll_protocol::marks::{Phase, Verdict};
+pub use atoll_protocol::marks::{Phase, StoreStatus};
 pub use state::{FormerCluster, Roster};
 
 use crate::consensus::{Consensus, Member, StoredState};
@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub const MARK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time for which a node without peers waits to be contacted by a cluster that has it as a member.
-pub const LISTEN_TIME: Duration = Duration::from_secs(1);
+pub const CONTACT_WAIT: Duration = Duration::from_secs(1);
 
 /// Time for which a peer may send requests after marks were compared with it.
 const COMPARISON_TTL: Duration = Duration::from_secs(6);
@@ -49,8 +49,8 @@ const SHORT_TIMEOUT: Duration = Duration::from_millis(700);
 /// The name of the record in the store.
 const RECORD: &str = "marks";
 
-/// This node's high-water marks. It must be registered as the handler of [`Service::Marks`].
-pub struct Marks {
+/// This node's high-water marks. It must be registered as the handler of [`Service::HighWaterMarks`].
+pub struct HighWaterMarks {
     store: Arc<Store>,
     records: Records,
     transport: Arc<dyn Transport>,
@@ -66,7 +66,7 @@ pub struct Marks {
     comparing: tokio::sync::Mutex<()>,
 }
 
-impl Marks {
+impl HighWaterMarks {
     /// Reads the marks from a store.
     ///
     /// # Errors
@@ -77,10 +77,10 @@ impl Marks {
         stored: &StoredState,
         transport: Arc<dyn Transport>,
         seeds: Vec<String>,
-    ) -> Result<Arc<Marks>> {
+    ) -> Result<Arc<HighWaterMarks>> {
         let records = Records::open(store)?;
         let state = Mutex::new(State::new(me, records.read(RECORD)?, stored)?);
-        Ok(Arc::new(Marks {
+        Ok(Arc::new(HighWaterMarks {
             store: store.clone(),
             records,
             transport,
@@ -99,7 +99,7 @@ impl Marks {
             .with_state(|state| (state.cluster.is_some() && state.peers().is_empty(), state.record.table.generation()));
         if is_alone {
             // The store may be a backup from before the other nodes joined.
-            sleep(LISTEN_TIME).await;
+            sleep(CONTACT_WAIT).await;
         }
         self.compare_all(false, RPC_TIMEOUT).await;
         self.with_state(|state| state.record.table.abandon_join_if_superseded(generation));
@@ -134,27 +134,27 @@ impl Marks {
 
     /// True if marks were compared with this peer recently.
     pub fn is_in_contact(&self, peer: NodeId) -> bool {
-        self.state.lock().compared.get(&peer).is_some_and(|at| at.elapsed() < COMPARISON_TTL)
+        self.state.lock().compared_at.get(&peer).is_some_and(|compared_at| compared_at.elapsed() < COMPARISON_TTL)
     }
 
     /// Returns the verdict on whether this node's store is current or stale, if there is one yet.
-    pub fn verdict(&self) -> Option<Verdict> {
+    pub fn verdict(&self) -> Option<StoreStatus> {
         self.state.lock().verdict
     }
 
     /// Waits for the verdict.
-    pub async fn wait_for_verdict(&self) -> Verdict {
+    pub async fn wait_for_verdict(&self) -> StoreStatus {
         self.wait_for(|state| state.verdict).await
     }
 
     /// Returns the cluster that contacted this node as one of its members while the node had no cluster.
-    pub fn caller(&self) -> Option<FormerCluster> {
-        self.state.lock().caller.clone()
+    pub fn contacting_cluster(&self) -> Option<FormerCluster> {
+        self.state.lock().contacting_cluster.clone()
     }
 
     /// Waits until a cluster contacts this node as one of its members. Call this only on a node without a cluster.
-    pub async fn wait_for_caller(&self) -> FormerCluster {
-        self.wait_for(|state| state.caller.clone()).await
+    pub async fn wait_for_cluster_contact(&self) -> FormerCluster {
+        self.wait_for(|state| state.contacting_cluster.clone()).await
     }
 
     /// Waits until this node must stop serving, and returns the reason.
@@ -164,14 +164,14 @@ impl Marks {
 
     /// Returns the cluster that this node has started to rejoin.
     pub fn rejoining_cluster(&self) -> Option<FormerCluster> {
-        self.state.lock().record.rejoins.clone()
+        self.state.lock().record.rejoining.clone()
     }
 
     /// Records that this node is creating a cluster.
     ///
     /// # Errors
     /// Fails if the store cannot be written.
-    pub async fn begin_founding(&self, cluster: ClusterId) -> Result<()> {
+    pub async fn begin_cluster_creation(&self, cluster: ClusterId) -> Result<()> {
         self.update(|record| record.is_founder = true).await?;
         self.state.lock().cluster = Some(cluster);
         Ok(())
@@ -192,12 +192,12 @@ impl Marks {
     ///
     /// # Errors
     /// Fails if the store cannot be written.
-    pub async fn begin_rejoining(&self, caller: Option<FormerCluster>) -> Result<()> {
-        let former = caller.or_else(|| self.state.lock().former_cluster());
+    pub async fn begin_rejoining(&self, cluster: Option<FormerCluster>) -> Result<()> {
+        let former = cluster.or_else(|| self.state.lock().former_cluster());
         let former = former.ok_or_else(|| Error::internal("a node without a cluster cannot rejoin one"))?;
         // In this order, a crash at any point leaves a store that is either still stale or has a record of the cluster
         // to rejoin.
-        self.update(|record| record.rejoins = Some(former.clone())).await?;
+        self.update(|record| record.rejoining = Some(former.clone())).await?;
         timestamps::retire(&self.records).await?;
         StoredState::erase(&self.store).await?;
         self.state.lock().roster = Roster::default();
@@ -205,7 +205,7 @@ impl Marks {
     }
 
     /// Uses Raft's member list from now on.
-    pub fn follow(&self, consensus: &Consensus) {
+    pub fn follow_membership(&self, consensus: &Consensus) {
         self.members.get_or_init(|| consensus.watch_members());
     }
 
@@ -220,19 +220,19 @@ impl Marks {
             // Get the number of the previous store's last incarnation from the peers.
             self.compare_all(false, RPC_TIMEOUT).await;
         }
-        let last_run = self.state.lock().record.table.last_incarnation();
-        let (run, id) = (IncarnationRecord::begin_after(&self.store, last_run).await?, rand::random());
+        let last_incarnation = self.state.lock().record.table.last_incarnation();
+        let (incarnation, id) = (IncarnationRecord::begin_after(&self.store, last_incarnation).await?, rand::random());
         let begin = |record: &mut Record| {
             if record.table.phase() == Phase::Joining {
                 record.table.mark_joined(index);
             }
-            record.table.begin_incarnation(run.number, id);
-            record.rejoins = None;
+            record.table.begin_incarnation(incarnation.number, id);
+            record.rejoining = None;
         };
         self.update(begin).await?;
         self.state.lock().is_running = true;
         self.compare_all(true, SHORT_TIMEOUT).await;
-        Ok(run)
+        Ok(incarnation)
     }
 
     /// Records that the catalog relies on no stale replica in this store.
@@ -283,8 +283,8 @@ impl Marks {
     async fn wait_for<T>(&self, check: impl Fn(&State) -> Option<T>) -> T {
         let mut changes = self.changed.subscribe();
         loop {
-            if let Some(found) = check(&self.state.lock()) {
-                return found;
+            if let Some(value) = check(&self.state.lock()) {
+                return value;
             }
             // The sender is a field of `self`, so this cannot fail.
             let _ = changes.changed().await;
@@ -320,8 +320,9 @@ impl Marks {
 
     /// Advances this node's mark if it is running, and stores the marks received from its peers.
     async fn advance(&self) {
-        let (ticks, is_dirty) = self.with_state(|state| (state.is_running && state.conflict.is_none(), state.is_dirty));
-        let written = match (ticks, is_dirty) {
+        let (should_tick, is_dirty) =
+            self.with_state(|state| (state.is_running && state.conflict.is_none(), state.is_dirty));
+        let written = match (should_tick, is_dirty) {
             (true, _) => self.update(|record| record.table.tick()).await,
             (false, true) => self.update(|_| {}).await,
             (false, false) => Ok(()),
@@ -331,33 +332,34 @@ impl Marks {
         }
     }
 
-    async fn compare_all(&self, flush: bool, within: Duration) {
-        self.compare_since(Instant::now(), flush, within).await;
+    async fn compare_all(&self, flush: bool, time_limit: Duration) {
+        self.compare_since(Instant::now(), flush, time_limit).await;
     }
 
     /// Calls the peers that have not been in contact after `since`.
-    async fn compare_since(&self, since: Instant, flush: bool, within: Duration) {
+    async fn compare_since(&self, since: Instant, flush: bool, time_limit: Duration) {
         let targets: Vec<(Option<NodeId>, String)> = self.with_state(|state| {
             let mut peers: Vec<_> = state.peers().into_iter().collect();
             let needs_seeds = !state.is_running;
-            let seeds = self.seeds.iter().filter(|seed| needs_seeds && peers.iter().all(|(_, known)| known != *seed));
+            let seeds =
+                self.seeds.iter().filter(|seed| needs_seeds && peers.iter().all(|(_, address)| address != *seed));
             let seeds: Vec<_> = seeds.map(|seed| (None, seed.clone())).collect();
-            let last_contact = |(peer, _): &(NodeId, String)| state.compared.get(peer).copied();
+            let last_contact = |(peer, _): &(NodeId, String)| state.compared_at.get(peer).copied();
             peers.sort_by_key(last_contact);
             // Call one more peer than is due, so that a founder with an empty store is contacted by its cluster
             // promptly.
             peers.truncate(peers.partition_point(|peer| last_contact(peer) <= Some(since)) + 1);
             peers.into_iter().map(|(peer, address)| (Some(peer), address)).chain(seeds).collect()
         });
-        join_all(targets.iter().map(|(peer, address)| self.compare(*peer, address, flush, within))).await;
+        join_all(targets.iter().map(|(peer, address)| self.compare(*peer, address, flush, time_limit))).await;
         self.with_state(State::decide);
     }
 
-    async fn compare(&self, peer: Option<NodeId>, address: &str, flush: bool, within: Duration) {
+    async fn compare(&self, peer: Option<NodeId>, address: &str, flush: bool, time_limit: Duration) {
         let exchange = async {
             let request = wire::encode(&self.with_state(|state| state.report(peer, flush)));
             let request = request.map_err(RpcError::Unreachable)?;
-            let response = self.transport.call(address, Service::Marks, request, within).await?;
+            let response = self.transport.call(address, Service::HighWaterMarks, request, time_limit).await?;
             wire::decode(&response).map_err(RpcError::NoResponse)
         };
         match (exchange.await, peer) {
@@ -372,21 +374,21 @@ impl Marks {
 }
 
 /// Advances the mark every [`MARK_INTERVAL`]. In between, it retries the peers that have not received the new mark.
-async fn run(marks: Weak<Marks>) {
-    let mut advanced = Instant::now();
+async fn run(marks: Weak<HighWaterMarks>) {
+    let mut advanced_at = Instant::now();
     loop {
         sleep(ROUND_INTERVAL).await;
         let Some(marks) = marks.upgrade() else { return };
-        if advanced.elapsed() >= MARK_INTERVAL {
+        if advanced_at.elapsed() >= MARK_INTERVAL {
             marks.advance().await;
-            advanced = Instant::now();
+            advanced_at = Instant::now();
         }
-        marks.compare_since(advanced, false, RPC_TIMEOUT).await;
+        marks.compare_since(advanced_at, false, RPC_TIMEOUT).await;
     }
 }
 
 #[dyn_async]
-impl RpcHandler for Marks {
+impl RpcHandler for HighWaterMarks {
     async fn handle_call(&self, _: NodeId, request: Bytes) -> Result<Bytes> {
         let report: state::Report = wire::decode(&request)?;
         let flush = report.flush;

@@ -5,7 +5,7 @@
 use super::errors;
 use crate::consensus::{Member, StoredState};
 use atoll_model::{ClusterId, Error, NodeId, Result};
-use atoll_protocol::marks::{Conflict, Histories, MarkTable, Phase, Verdict};
+use atoll_protocol::marks::{Conflict, Histories, MarkTable, Phase, StoreStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
@@ -42,7 +42,7 @@ pub struct FormerCluster {
 pub(super) struct Record {
     pub(super) table: MarkTable,
     /// The cluster to rejoin. Set until the node has rejoined, so that a restart does not create a new cluster.
-    pub(super) rejoins: Option<FormerCluster>,
+    pub(super) rejoining: Option<FormerCluster>,
     /// True if the node created its cluster. That was a mistake if another cluster already had a member with its ID.
     pub(super) is_founder: bool,
 }
@@ -70,15 +70,15 @@ pub(super) struct State {
     /// The members according to this node's consensus state.
     pub(super) roster: Roster,
     /// The members according to the last witness, which may include changes that this node has missed.
-    reported: Roster,
+    reported_roster: Roster,
     witnesses: BTreeSet<NodeId>,
     /// When marks were last compared with each peer.
-    pub(super) compared: BTreeMap<NodeId, Instant>,
+    pub(super) compared_at: BTreeMap<NodeId, Instant>,
     /// The verdict, which is final once it is set.
-    pub(super) verdict: Option<Verdict>,
+    pub(super) verdict: Option<StoreStatus>,
     /// True once this process has started its incarnation, so that its mark advances.
     pub(super) is_running: bool,
-    pub(super) caller: Option<FormerCluster>,
+    pub(super) contacting_cluster: Option<FormerCluster>,
     /// The reason why this node must stop serving.
     pub(super) conflict: Option<Error>,
 }
@@ -86,20 +86,20 @@ pub(super) struct State {
 impl State {
     pub(super) fn new(me: NodeId, record: Option<Record>, stored: &StoredState) -> Result<State> {
         // The marks from a failed attempt to join do not apply to the next cluster.
-        let record = record.filter(|record| stored.cluster().is_some() || record.rejoins.is_some());
-        let record = record.unwrap_or_else(|| Record { table: MarkTable::new(me), rejoins: None, is_founder: false });
+        let record = record.filter(|record| stored.cluster().is_some() || record.rejoining.is_some());
+        let record = record.unwrap_or_else(|| Record { table: MarkTable::new(me), rejoining: None, is_founder: false });
         if record.table.node() != me {
             return Err(errors::wrong_node(record.table.node(), me));
         }
         Ok(State {
-            cluster: stored.cluster().or(record.rejoins.as_ref().map(|former| former.id)),
+            cluster: stored.cluster().or(record.rejoining.as_ref().map(|former| former.id)),
             roster: Roster::of(stored.members()),
-            reported: record.rejoins.as_ref().map(|former| former.roster.clone()).unwrap_or_default(),
-            caller: record.rejoins.clone(),
+            reported_roster: record.rejoining.as_ref().map(|former| former.roster.clone()).unwrap_or_default(),
+            contacting_cluster: record.rejoining.clone(),
             record,
             is_dirty: false,
             witnesses: BTreeSet::new(),
-            compared: BTreeMap::new(),
+            compared_at: BTreeMap::new(),
             verdict: None,
             is_running: false,
             conflict: None,
@@ -114,7 +114,7 @@ impl State {
     pub(super) fn peers(&self) -> BTreeMap<NodeId, String> {
         let mut peers = self.roster.addresses.clone();
         if !self.is_running {
-            peers.extend(self.reported.addresses.clone());
+            peers.extend(self.reported_roster.addresses.clone());
         }
         peers.remove(&self.me());
         peers
@@ -138,7 +138,7 @@ impl State {
         let Some(remote_cluster) = report.cluster else {
             // An empty store has no history that could conflict, and its node must be able to join.
             self.witnesses.remove(&report.from);
-            self.compared.insert(report.from, Instant::now());
+            self.compared_at.insert(report.from, Instant::now());
             return;
         };
         if self.cluster == Some(remote_cluster) {
@@ -148,7 +148,7 @@ impl State {
             return;
         }
         match self.cluster {
-            None => self.caller = Some(FormerCluster { id: remote_cluster, roster: report.roster }),
+            None => self.contacting_cluster = Some(FormerCluster { id: remote_cluster, roster: report.roster }),
             Some(local_cluster) if self.record.is_founder => {
                 let address = report.roster.addresses.get(&report.from).map_or("", String::as_str);
                 let error = errors::second_cluster(self.me(), local_cluster, remote_cluster, report.from, address);
@@ -159,21 +159,21 @@ impl State {
     }
 
     fn compare(&mut self, report: Report) {
-        let is_in_use = self.is_running || self.verdict == Some(Verdict::Current);
+        let is_in_use = self.is_running || self.verdict == Some(StoreStatus::Current);
         let before = self.record.table.clone();
         if let Err(Conflict(node)) = self.record.table.merge(&report.histories, is_in_use) {
             self.conflict.get_or_insert_with(|| errors::diverged(node, report.from));
             return;
         }
         self.is_dirty |= self.record.table != before;
-        self.compared.insert(report.from, Instant::now());
+        self.compared_at.insert(report.from, Instant::now());
         // The sender may not have detected yet that its store is stale.
         let is_behind = report.histories.get(&report.from) != self.record.table.histories().get(&report.from);
         if report.is_witness && !is_behind {
             self.witnesses.insert(report.from);
             // The join list may include this node, whose own roster must not replace the one that a peer has reported.
             if report.from != self.me() {
-                self.reported = report.roster;
+                self.reported_roster = report.roster;
             }
         } else {
             self.witnesses.remove(&report.from);
@@ -184,7 +184,7 @@ impl State {
     /// an upgrade.
     pub(super) fn receive_unsupported(&mut self, peer: NodeId) {
         self.witnesses.insert(peer);
-        self.compared.insert(peer, Instant::now());
+        self.compared_at.insert(peer, Instant::now());
     }
 
     /// Sets the verdict if enough voters have reported. Call this only after trying all peers, because the one with the
@@ -193,19 +193,19 @@ impl State {
         if self.verdict.is_some() || self.conflict.is_some() || self.record.table.phase() == Phase::Joining {
             return;
         }
-        let decide = |roster: &Roster| self.record.table.verdict(&roster.voters, &self.witnesses);
-        self.verdict = decide(&self.roster).or_else(|| decide(&self.reported));
+        let decide = |roster: &Roster| self.record.table.store_status(&roster.voters, &self.witnesses);
+        self.verdict = decide(&self.roster).or_else(|| decide(&self.reported_roster));
     }
 
     /// Returns the cluster that this node must rejoin because its store is stale.
     pub(super) fn former_cluster(&self) -> Option<FormerCluster> {
-        let roster = Roster { addresses: self.peers(), voters: self.reported.voters.clone() };
+        let roster = Roster { addresses: self.peers(), voters: self.reported_roster.voters.clone() };
         Some(FormerCluster { id: self.cluster?, roster })
     }
 
     /// Returns the voters that have reported but are stale or empty themselves, and those that have not reported.
     pub(super) fn missing_voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
         let others = self.roster.voters.iter().copied().filter(|node| *node != self.me());
-        others.filter(|node| !self.witnesses.contains(node)).partition(|node| self.compared.contains_key(node))
+        others.filter(|node| !self.witnesses.contains(node)).partition(|node| self.compared_at.contains_key(node))
     }
 }

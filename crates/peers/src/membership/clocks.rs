@@ -36,7 +36,7 @@ pub(super) struct ClockMonitor {
 #[derive(Debug, Default)]
 struct ClockOffsets {
     /// The last measured offset of each peer in milliseconds, positive if the peer is ahead.
-    ahead: BTreeMap<NodeId, i64>,
+    offset_by_peer: BTreeMap<NodeId, i64>,
     /// The time since which this node's clock has been wrong.
     skewed_since: Option<Instant>,
     /// True if the warning has been logged.
@@ -65,18 +65,18 @@ impl ClockMonitor {
     }
 
     /// Records the time in a peer's response. The last argument is the round-trip time of the request.
-    pub(super) fn record_response(&self, node: NodeId, response: &[u8], after: Duration) {
+    pub(super) fn record_response(&self, node: NodeId, response: &[u8], round_trip: Duration) {
         // Older versions do not send their time.
         let Ok(remote_time) = wire::decode::<i64>(response) else { return };
-        let aged = i64::try_from(after.as_millis() / 2).unwrap_or(i64::MAX);
-        let mut seen = self.offsets.lock();
-        seen.ahead.insert(node, remote_time.saturating_add(aged).saturating_sub(now()));
-        let others = seen.median_offset();
-        match seen.check_transition(Instant::now(), self.warning_delay) {
+        let one_way_delay = i64::try_from(round_trip.as_millis() / 2).unwrap_or(i64::MAX);
+        let mut offsets = self.offsets.lock();
+        offsets.offset_by_peer.insert(node, remote_time.saturating_add(one_way_delay).saturating_sub(now()));
+        let peer_offset = offsets.median_offset();
+        match offsets.check_transition(Instant::now(), self.warning_delay) {
             Some(true) => {
-                let off = Duration::from_secs(others.unsigned_abs() / 1000);
-                let side = if others < 0 { "ahead of" } else { "behind" };
-                tracing::warn!(hint = HINT, "this node's clock is {off:?} {side} those of the other nodes");
+                let off = Duration::from_secs(peer_offset.unsigned_abs() / 1000);
+                let direction = if peer_offset < 0 { "ahead of" } else { "behind" };
+                tracing::warn!(hint = HINT, "this node's clock is {off:?} {direction} those of the other nodes");
             }
             Some(false) => tracing::info!("this node's clock is in sync again"),
             None => {}
@@ -87,22 +87,22 @@ impl ClockMonitor {
 impl ClockOffsets {
     /// Returns the median offset of the peers. Of two middle values, it uses the one closer to zero.
     fn median_offset(&self) -> i64 {
-        let mut ahead: Vec<i64> = self.ahead.values().copied().collect();
+        let mut ahead: Vec<i64> = self.offset_by_peer.values().copied().collect();
         ahead.sort_unstable();
         let middle = [ahead.len().saturating_sub(1) / 2, ahead.len() / 2];
-        middle.iter().filter_map(|at| ahead.get(*at).copied()).min_by_key(|ahead| ahead.abs()).unwrap_or(0)
+        middle.iter().filter_map(|index| ahead.get(*index).copied()).min_by_key(|ahead| ahead.abs()).unwrap_or(0)
     }
 
     /// Returns `Some(true)` when the clock has been wrong for `min_duration`, `Some(false)` when it is correct again,
     /// and `None` if nothing changed.
     fn check_transition(&mut self, now: Instant, min_duration: Duration) -> Option<bool> {
-        let is_off =
+        let is_skewed =
             self.median_offset().abs() > if self.has_warned { SKEW_RECOVERED_MILLIS } else { SKEW_WARNING_MILLIS };
-        let since = if is_off { *self.skewed_since.get_or_insert(now) } else { now };
-        if !is_off {
+        let since = if is_skewed { *self.skewed_since.get_or_insert(now) } else { now };
+        if !is_skewed {
             self.skewed_since = None;
         }
-        let should_warn = is_off && (self.has_warned || now - since >= min_duration);
+        let should_warn = is_skewed && (self.has_warned || now - since >= min_duration);
         (std::mem::replace(&mut self.has_warned, should_warn) != should_warn).then_some(should_warn)
     }
 }
@@ -113,13 +113,16 @@ mod tests {
 
     const HOUR: i64 = 3_600_000;
 
-    fn seen(ahead: &[i64]) -> ClockOffsets {
-        ClockOffsets { ahead: (1..).map(NodeId).zip(ahead.iter().copied()).collect(), ..ClockOffsets::default() }
+    fn clock_offsets(ahead: &[i64]) -> ClockOffsets {
+        ClockOffsets {
+            offset_by_peer: (1..).map(NodeId).zip(ahead.iter().copied()).collect(),
+            ..ClockOffsets::default()
+        }
     }
 
     #[test]
     fn offset_is_the_median_of_the_peers() {
-        for (others, expected) in [
+        for (peer_offset, expected) in [
             (&[][..], 0),
             // With two nodes, it is impossible to tell which clock is right.
             (&[HOUR], HOUR),
@@ -128,30 +131,30 @@ mod tests {
             (&[HOUR, -HOUR, -7], -7),
             (&[-HOUR, 0, -HOUR, -HOUR], -HOUR),
         ] {
-            assert_eq!(seen(others).median_offset(), expected, "{others:?}");
+            assert_eq!(clock_offsets(peer_offset).median_offset(), expected, "{peer_offset:?}");
         }
     }
 
     #[test]
     fn warns_once_about_wrong_clock_and_reports_recovery() {
-        const ALL: Duration = Duration::from_secs(7);
-        let (mut seen, began) = (seen(&[HOUR]), Instant::now());
-        let mut judge = |ahead: i64, after: Duration| {
-            seen.ahead.insert(NodeId(1), ahead);
-            seen.check_transition(began + after, ALL)
+        const WARNING_DELAY: Duration = Duration::from_secs(7);
+        let (mut offsets, start) = (clock_offsets(&[HOUR]), Instant::now());
+        let mut observe = |ahead: i64, after: Duration| {
+            offsets.offset_by_peer.insert(NodeId(1), ahead);
+            offsets.check_transition(start + after, WARNING_DELAY)
         };
         let cases = [
             // So far, only the first peer to respond has been measured.
             (HOUR, Duration::ZERO, None),
-            (0, ALL / 2, None),
-            (HOUR, ALL, None),
-            (HOUR, ALL * 2, Some(true)),
-            (SKEW_RECOVERED_MILLIS + 1, ALL * 3, None),
-            (0, ALL * 3, Some(false)),
-            (SKEW_RECOVERED_MILLIS + 1, ALL * 9, None),
+            (0, WARNING_DELAY / 2, None),
+            (HOUR, WARNING_DELAY, None),
+            (HOUR, WARNING_DELAY * 2, Some(true)),
+            (SKEW_RECOVERED_MILLIS + 1, WARNING_DELAY * 3, None),
+            (0, WARNING_DELAY * 3, Some(false)),
+            (SKEW_RECOVERED_MILLIS + 1, WARNING_DELAY * 9, None),
         ];
         for (ahead, after, expected) in cases {
-            assert_eq!(judge(ahead, after), expected, "{ahead} ms after {after:?}");
+            assert_eq!(observe(ahead, after), expected, "{ahead} ms after {after:?}");
         }
     }
 
@@ -159,7 +162,7 @@ mod tests {
     fn ignores_responses_without_a_time() -> Result<()> {
         let clocks = ClockMonitor::new(Duration::ZERO);
         clocks.record_response(NodeId(1), &[], Duration::ZERO);
-        assert!(clocks.offsets.lock().ahead.is_empty());
+        assert!(clocks.offsets.lock().offset_by_peer.is_empty());
         clocks.record_response(NodeId(1), &encode_current_time()?, Duration::ZERO);
         assert!(clocks.offsets.lock().median_offset().abs() < SKEW_WARNING_MILLIS);
         Ok(())

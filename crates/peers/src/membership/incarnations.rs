@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The name of the record in the store.
-const RUN: &str = "run";
+const INCARNATION_RECORD: &str = "run";
 
 /// The node's own record of one incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub struct IncarnationRecord {
     pub number: u32,
     /// The number of earlier incarnations that ended without leaving the cluster.
     pub crashes: u32,
-    left: bool,
+    left_cleanly: bool,
 }
 
 impl IncarnationRecord {
@@ -34,19 +34,19 @@ impl IncarnationRecord {
 
     /// Like [`IncarnationRecord::begin`], but with a number above the given one. That number is the last incarnation
     /// recorded by the cluster, which a store restored from a backup may not have.
-    pub(crate) async fn begin_after(store: &Arc<Store>, known: Option<u32>) -> Result<IncarnationRecord> {
+    pub(crate) async fn begin_after(store: &Arc<Store>, last_recorded: Option<u32>) -> Result<IncarnationRecord> {
         let records = Records::open(store)?;
-        let mut run = match records.read::<IncarnationRecord>(RUN)? {
-            None => IncarnationRecord { number: initial_number(), crashes: 0, left: false },
+        let mut record = match records.read::<IncarnationRecord>(INCARNATION_RECORD)? {
+            None => IncarnationRecord { number: initial_number(), crashes: 0, left_cleanly: false },
             Some(last) => IncarnationRecord {
                 number: last.number.checked_add(1).ok_or_else(exhausted)?,
-                crashes: last.crashes.saturating_add(u32::from(!last.left)),
-                left: false,
+                crashes: last.crashes.saturating_add(u32::from(!last.left_cleanly)),
+                left_cleanly: false,
             },
         };
-        run.number = run.number.max(known.unwrap_or(0).checked_add(1).ok_or_else(exhausted)?);
-        records.write(RUN, &run).await?;
-        Ok(run)
+        record.number = record.number.max(last_recorded.unwrap_or(0).checked_add(1).ok_or_else(exhausted)?);
+        records.write(INCARNATION_RECORD, &record).await?;
+        Ok(record)
     }
 
     /// Records that this incarnation left the cluster cleanly, so that it does not count as a crash.
@@ -54,7 +54,7 @@ impl IncarnationRecord {
     /// # Errors
     /// Fails if the store cannot be written.
     pub async fn end(self, store: &Arc<Store>) -> Result<()> {
-        Records::open(store)?.write(RUN, &IncarnationRecord { left: true, ..self }).await
+        Records::open(store)?.write(INCARNATION_RECORD, &IncarnationRecord { left_cleanly: true, ..self }).await
     }
 }
 
@@ -76,18 +76,18 @@ mod tests {
     #[tokio::test]
     async fn counts_incarnations_and_crashes() -> Result<(), Box<dyn std::error::Error>> {
         let dir = tempfile::tempdir()?;
-        let mut seen = vec![];
+        let mut records = vec![];
         for leaves in [false, false, true, false] {
             let store = Arc::new(Store::open(dir.path(), StoreOptions::default())?);
-            let run = IncarnationRecord::begin(&store).await?;
-            seen.push((run.number, run.crashes));
+            let record = IncarnationRecord::begin(&store).await?;
+            records.push((record.number, record.crashes));
             if leaves {
-                run.end(&store).await?;
+                record.end(&store).await?;
             }
         }
-        let first = seen[0].0;
+        let first = records[0].0;
         assert!(first > 1_000_000_000, "the first number {first} could collide with an earlier data directory");
-        assert_eq!(seen, [(first, 0), (first + 1, 1), (first + 2, 2), (first + 3, 2)]);
+        assert_eq!(records, [(first, 0), (first + 1, 1), (first + 2, 2), (first + 3, 2)]);
         Ok(())
     }
 }

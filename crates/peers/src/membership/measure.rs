@@ -1,6 +1,6 @@
 //! Measures a node's CPU load and the latency of a small durable write. The `seer` election policy uses both.
 //!
-//! Invariant: measuring costs exactly one small write per [`PERIOD`].
+//! Invariant: measuring costs exactly one small write per [`MEASUREMENT_INTERVAL`].
 
 use super::Members;
 use crate::records::Records;
@@ -13,34 +13,35 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Interval between measurements.
-const PERIOD: Duration = Duration::from_secs(2);
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of recent writes from which the minimum latency is reported. Slower writes waited for concurrent ones, and
 /// that wait is already reflected in the load.
 const WRITE_SAMPLES: usize = 8;
 
 /// The name of the record that is written.
-const PROBE: &str = "probe";
+const PROBE_RECORD: &str = "probe";
 
 /// Reports measurements until this incarnation ends.
 pub(super) async fn run(members: Weak<Members>, records: Records) {
     let processors = std::thread::available_parallelism().map_or(1, NonZeroUsize::get) as f64;
     let mut writes = VecDeque::with_capacity(WRITE_SAMPLES);
-    let (mut sampled_at, mut used) = (Instant::now(), processor_time());
+    let (mut sampled_at, mut cpu_time) = (Instant::now(), processor_time());
     loop {
-        tokio::time::sleep(PERIOD).await;
+        tokio::time::sleep(MEASUREMENT_INTERVAL).await;
         let Some(members) = members.upgrade().filter(|members| !members.is_terminated()) else { return };
-        let began = Instant::now();
-        if records.write(PROBE, &()).await.is_ok() {
+        let started_at = Instant::now();
+        if records.write(PROBE_RECORD, &()).await.is_ok() {
             writes.truncate(WRITE_SAMPLES - 1);
-            writes.push_front(began.elapsed());
+            writes.push_front(started_at.elapsed());
         }
-        let (now, used_now) = (Instant::now(), processor_time());
-        let load = used_now.saturating_sub(used).as_secs_f64() / (now - sampled_at).as_secs_f64() / processors;
-        (sampled_at, used) = (now, used_now);
+        let (now, current_cpu_time) = (Instant::now(), processor_time());
+        let load =
+            current_cpu_time.saturating_sub(cpu_time).as_secs_f64() / (now - sampled_at).as_secs_f64() / processors;
+        (sampled_at, cpu_time) = (now, current_cpu_time);
         members.set_stats(NodeStats {
             load: (load.clamp(0.0, 1.0) * 1000.0) as u16,
-            apply: writes.iter().min().copied().unwrap_or_default(),
+            apply_time: writes.iter().min().copied().unwrap_or_default(),
             ..NodeStats::default()
         });
     }

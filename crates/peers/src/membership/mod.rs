@@ -35,7 +35,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use traffic::Traffic;
+use traffic::InFlightLimiter;
 
 /// Timeout for sending one message.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ pub struct Identity {
     /// The node's ID.
     pub node: NodeId,
     /// The node's current incarnation.
-    pub run: IncarnationRecord,
+    pub incarnation_record: IncarnationRecord,
     /// The address at which peers reach the node, as `host:port`.
     pub address: String,
 }
@@ -65,7 +65,7 @@ pub struct Identity {
 impl Identity {
     /// Returns the node ID together with the incarnation number.
     pub fn incarnation(&self) -> Incarnation {
-        Incarnation { node: self.node, run: self.run.number }
+        Incarnation { node: self.node, number: self.incarnation_record.number }
     }
 }
 
@@ -76,7 +76,7 @@ pub struct Members {
     transport: Arc<dyn Transport>,
     alarm: Alarm,
     machine: Mutex<Membership>,
-    traffic: Traffic,
+    traffic: InFlightLimiter,
     clocks: ClockMonitor,
     changes: watch::Sender<()>,
     terminated: watch::Sender<bool>,
@@ -95,14 +95,15 @@ impl Members {
     ) -> Arc<Members> {
         let alarm = Alarm::new();
         let (me, address) = (identity.incarnation(), Address(identity.address.clone()));
-        let machine = Membership::begin(alarm.now(), options, identity.cluster, me, address, identity.run.crashes);
+        let machine =
+            Membership::begin(alarm.now(), options, identity.cluster, me, address, identity.incarnation_record.crashes);
         let members = Arc::new_cyclic(|this| Members {
             this: this.clone(),
             identity,
             transport,
             alarm,
             machine: Mutex::new(machine),
-            traffic: Traffic::default(),
+            traffic: InFlightLimiter::default(),
             clocks: ClockMonitor::new(options.interval()),
             changes: watch::Sender::default(),
             terminated: watch::Sender::new(false),
@@ -126,24 +127,24 @@ impl Members {
 
     /// Returns true if the failure detector considers the node alive.
     pub fn is_alive(&self, node: NodeId) -> bool {
-        self.is_in(node, State::Alive)
+        self.has_state(node, State::Alive)
     }
 
     /// Returns true if the node has left and has not restarted.
     pub fn has_left(&self, node: NodeId) -> bool {
-        self.is_in(node, State::Left)
+        self.has_state(node, State::Left)
     }
 
     /// Waits until the node has left or is marked as down.
-    pub async fn until_gone(&self, node: NodeId) {
+    pub async fn wait_until_left_or_down(&self, node: NodeId) {
         let mut changes = self.changes();
-        while !self.has_left(node) && !self.is_in(node, State::Down) {
+        while !self.has_left(node) && !self.has_state(node, State::Down) {
             // The sender is a field of `self`, so this cannot fail.
             let _ = changes.changed().await;
         }
     }
 
-    fn is_in(&self, node: NodeId, state: State) -> bool {
+    fn has_state(&self, node: NodeId, state: State) -> bool {
         self.views().iter().any(|view| view.node == node && view.state == state)
     }
 
@@ -171,7 +172,7 @@ impl Members {
     ///
     /// # Errors
     /// Fails if the store cannot be opened.
-    pub fn measure(&self, store: &Arc<Store>) -> Result<()> {
+    pub fn start_measuring(&self, store: &Arc<Store>) -> Result<()> {
         let records = Records::open(store)?;
         tokio::spawn(measure::run(self.this.clone(), records));
         Ok(())
@@ -193,7 +194,7 @@ impl Members {
     /// does no further work after that.
     pub async fn terminated(&self) {
         // The sender is a field of `self`, so this cannot fail.
-        let _ = self.terminated.subscribe().wait_for(|over| *over).await;
+        let _ = self.terminated.subscribe().wait_for(|is_terminated| *is_terminated).await;
     }
 
     /// Returns true if this incarnation is no longer a member.
@@ -214,11 +215,11 @@ impl Members {
         &self,
         node: NodeId,
         request: &[u8],
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, RpcError> {
         let address = self.address(node).map_err(RpcError::Unreachable)?;
         let request = wire::encode(&MembershipRequest::Election(request.to_vec())).map_err(RpcError::Unreachable)?;
-        let response = self.transport.call(&address, Service::Membership, request, within).await;
+        let response = self.transport.call(&address, Service::Membership, request, timeout).await;
         if let Err(RpcError::ConnectionRefused(_)) = response {
             self.step(Input::ConnectionRefused(node));
         }
@@ -237,8 +238,8 @@ impl Members {
     fn execute_effect(&self, effect: Effect) {
         match effect {
             Effect::Send(to, message) => self.send(to, message),
-            Effect::Changed(run, state) => {
-                tracing::info!(node = %run.node, run = run.run, %state, "cluster node changed state");
+            Effect::Changed(incarnation, state) => {
+                tracing::info!(node = %incarnation.node, run = incarnation.number, %state, "cluster node changed state");
                 self.changes.send_replace(());
             }
             Effect::Rejected(node, address, reason) => {
@@ -283,10 +284,10 @@ impl Members {
 }
 
 async fn deliver(members: Weak<Members>, transport: Arc<dyn Transport>, to: Address, request: Bytes) {
-    let sent = Instant::now();
+    let sent_at = Instant::now();
     let result = transport.call(&to.0, Service::Membership, request, SEND_TIMEOUT).await;
     if let Some(members) = members.upgrade() {
-        members.on_send_result(&to, result, sent.elapsed());
+        members.on_send_result(&to, result, sent_at.elapsed());
     }
 }
 

@@ -22,14 +22,14 @@ const MAX_RECORDED_REJECTIONS: usize = 64;
 
 /// One node's outgoing messages.
 #[derive(Debug, Default)]
-pub(super) struct Traffic {
+pub(super) struct InFlightLimiter {
     in_flight: Mutex<BTreeMap<Address, usize>>,
     rejections: Mutex<BTreeMap<Address, String>>,
 }
 
-impl Traffic {
+impl InFlightLimiter {
     /// Reserves a slot for one message, or returns false if there is none. The slot must be returned with
-    /// [`Traffic::release`].
+    /// [`InFlightLimiter::release`].
     pub(super) fn try_acquire(&self, to: &Address) -> bool {
         let mut in_flight = self.in_flight.lock();
         if in_flight.len() >= MAX_ADDRESSES && !in_flight.contains_key(to) {
@@ -57,7 +57,9 @@ impl Traffic {
         let mut rejections = self.rejections.lock();
         match failure {
             None => drop(rejections.remove(to)),
-            Some(RpcError::Remote(error)) if rejections.get(to).is_none_or(|known| known != error.message()) => {
+            Some(RpcError::Remote(error))
+                if rejections.get(to).is_none_or(|last_message| last_message != error.message()) =>
+            {
                 if error.kind() == ErrorKind::CannotConnectNow {
                     // The node is starting or shutting down.
                     tracing::info!(address = %to, %error, "another node is not accepting messages yet");
@@ -80,7 +82,7 @@ mod tests {
 
     #[test]
     fn limits_messages_per_node_without_blocking_others() {
-        let (traffic, slow, other) = (Traffic::default(), Address("a:1".into()), Address("b:1".into()));
+        let (traffic, slow, other) = (InFlightLimiter::default(), Address("a:1".into()), Address("b:1".into()));
         assert!((0..MAX_IN_FLIGHT_PER_NODE).all(|_| traffic.try_acquire(&slow)));
         assert!(!traffic.try_acquire(&slow));
         assert!(traffic.try_acquire(&other));

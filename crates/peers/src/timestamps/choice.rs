@@ -11,7 +11,7 @@
 //! server, so the result is below the new generation's floor. An old-generation session that starts after the seal
 //! cannot reach a majority.
 
-use super::{Generation, Lanes, TimestampContext, TimestampRequest};
+use super::{Generation, ServerList, TimestampContext, TimestampRequest};
 use crate::consensus::{Consensus, Registry};
 use crate::wire;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
@@ -29,7 +29,7 @@ pub(super) const MIN_FAULT_TOLERANT_SERVERS: usize = 3;
 const LOST_GENERATION_GAP: u64 = 1 << 48;
 
 /// The metadata key of the first generation's [`ServerSet`].
-const FIRST: &[u8] = b"timestamps";
+const FIRST_GENERATION_KEY: &[u8] = b"timestamps";
 
 /// The metadata key of the current [`ServerChoice`], once the first generation has been replaced.
 const CURRENT_GENERATION_KEY: &[u8] = b"timestamps/generation";
@@ -38,7 +38,7 @@ const CURRENT_GENERATION_KEY: &[u8] = b"timestamps/generation";
 /// server's clock.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ServerSet {
-    pub(super) lanes: Lanes,
+    pub(super) server_list: ServerList,
     /// The random store IDs of all nodes that responded.
     pub(super) stores: BTreeMap<NodeId, u64>,
 }
@@ -58,24 +58,24 @@ impl ServerChoice {
     /// Reads the current choice from the cluster metadata.
     pub(super) fn read(value: impl Fn(&[u8]) -> Result<Option<Vec<u8>>>) -> Result<Option<ServerChoice>> {
         match value(CURRENT_GENERATION_KEY)? {
-            Some(later) => wire::decode(&later).map(Some),
-            None => value(FIRST)?.map(|first| wire::decode(&first).map(ServerChoice::first)).transpose(),
+            Some(encoded) => wire::decode(&encoded).map(Some),
+            None => value(FIRST_GENERATION_KEY)?.map(|first| wire::decode(&first).map(ServerChoice::first)).transpose(),
         }
     }
 
     fn key_and_value(&self) -> Result<(&'static [u8], Vec<u8>)> {
         Ok(match self.generation == Generation::FIRST {
-            true => (FIRST, wire::encode(&self.servers)?.to_vec()),
+            true => (FIRST_GENERATION_KEY, wire::encode(&self.servers)?.to_vec()),
             false => (CURRENT_GENERATION_KEY, wire::encode(self)?.to_vec()),
         })
     }
 
     /// Returns true if the cluster's membership requires a different set of servers.
     pub(super) fn is_outdated(&self, consensus: &Consensus) -> bool {
-        let lanes = &self.servers.lanes.0;
+        let server_list = &self.servers.server_list.0;
         let has_grown =
-            lanes.len() < MIN_FAULT_TOLERANT_SERVERS && consensus.voters().len() >= MIN_FAULT_TOLERANT_SERVERS;
-        has_grown || lanes.iter().any(|node| consensus.address(*node).is_none())
+            server_list.len() < MIN_FAULT_TOLERANT_SERVERS && consensus.voters().len() >= MIN_FAULT_TOLERANT_SERVERS;
+        has_grown || server_list.iter().any(|node| consensus.address(*node).is_none())
     }
 }
 
@@ -85,12 +85,12 @@ pub(super) trait NodeCaller {
 }
 
 /// Chooses the servers on the coordinator. Only one choice may be in progress at a time.
-pub(super) struct Chooser<'a, N> {
+pub(super) struct ServerChooser<'a, N> {
     pub(super) context: &'a TimestampContext,
     pub(super) nodes: &'a N,
 }
 
-impl<N: NodeCaller> Chooser<'_, N> {
+impl<N: NodeCaller> ServerChooser<'_, N> {
     /// Returns the current choice. Makes a new one first if there is none, or if its generation is `replace`.
     pub(super) async fn choose(&self, replace: Option<u64>) -> Result<ServerChoice> {
         let TimestampContext { consensus, coordination, .. } = self.context;
@@ -98,8 +98,10 @@ impl<N: NodeCaller> Chooser<'_, N> {
             let message = "timestamp servers have not been chosen yet, and this node is not the coordinator";
             Error::new(ErrorKind::SiteUnavailable, message).hint("Try again in a moment.")
         })?;
-        let branch =
-            consensus.metadata_site(epoch, Consensus::generate_run_id()).begin(BranchOptions::default()).await?;
+        let branch = consensus
+            .metadata_site(epoch, Consensus::generate_incarnation_id())
+            .begin(BranchOptions::default())
+            .await?;
         let values =
             || branch.meta().ok_or_else(|| Error::internal("cluster metadata is not available in this branch"));
         let choice = match ServerChoice::read(|key| values()?.get(key))? {
@@ -110,7 +112,7 @@ impl<N: NodeCaller> Chooser<'_, N> {
         let (key, value) = choice.key_and_value()?;
         values()?.put(key, Some(value));
         branch.commit().await?;
-        let (servers, generation) = (&choice.servers.lanes.0, choice.generation.number);
+        let (servers, generation) = (&choice.servers.server_list.0, choice.generation.number);
         tracing::info!(?servers, generation, "chose the timestamp servers of this cluster");
         Ok(choice)
     }
@@ -130,7 +132,7 @@ impl<N: NodeCaller> Chooser<'_, N> {
             );
             return Err(Error::new(ErrorKind::SiteUnavailable, message).hint("Start the nodes that are down."));
         }
-        Ok(ServerSet { lanes: Lanes::among(stores.keys().copied())?, stores })
+        Ok(ServerSet { server_list: ServerList::choose_from(stores.keys().copied())?, stores })
     }
 
     async fn successor(&self, old: &ServerChoice) -> Result<ServerChoice> {
@@ -147,13 +149,13 @@ impl<N: NodeCaller> Chooser<'_, N> {
 
     /// Ends a generation and returns an upper bound on its timestamps.
     async fn seal(&self, old: &ServerChoice, new: &ServerSet) -> Result<Timestamp> {
-        let ServerSet { lanes, stores } = &old.servers;
+        let ServerSet { server_list, stores } = &old.servers;
         let is_gone = |node: &NodeId| {
             let has_other_store = new.stores.get(node).is_some_and(|store| stores.get(node) != Some(store));
             has_other_store || self.context.consensus.address(*node).is_none()
         };
-        let remaining: Vec<NodeId> = lanes.0.iter().copied().filter(|node| !is_gone(node)).collect();
-        let quorum = lanes.servers()?.quorum();
+        let remaining: Vec<NodeId> = server_list.0.iter().copied().filter(|node| !is_gone(node)).collect();
+        let quorum = server_list.server_count()?.quorum();
         let needed = quorum.min(remaining.len());
         let too_few = || {
             let message =
@@ -167,12 +169,12 @@ impl<N: NodeCaller> Chooser<'_, N> {
         let request = || TimestampRequest::Seal { generation: old.generation.number };
         let seal = async |node: &NodeId| Some((*node, self.nodes.call_node(*node, request()).await.ok()?));
         let bounds: BTreeMap<NodeId, Timestamp> =
-            join_all(lanes.0.iter().map(seal)).await.into_iter().flatten().collect();
+            join_all(server_list.0.iter().map(seal)).await.into_iter().flatten().collect();
         if bounds.len() < quorum && !remaining.iter().all(|node| bounds.contains_key(node)) {
             return Err(too_few());
         }
-        let skip = if bounds.len() < quorum { LOST_GENERATION_GAP } else { 0 };
+        let gap = if bounds.len() < quorum { LOST_GENERATION_GAP } else { 0 };
         let highest = bounds.into_values().fold(old.generation.floor, Timestamp::max);
-        Ok(Timestamp(highest.0.saturating_add(skip)))
+        Ok(Timestamp(highest.0.saturating_add(gap)))
     }
 }

@@ -109,8 +109,8 @@ struct WaiterGuard<'a> {
 
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        let unanswered = self.client.state.lock().waiters.remove(&self.id).is_some();
-        if unanswered {
+        let was_pending = self.client.state.lock().waiters.remove(&self.id).is_some();
+        if was_pending {
             self.client.step(Input::Cancel(self.id));
         }
     }

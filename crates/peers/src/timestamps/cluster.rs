@@ -3,7 +3,7 @@
 //!
 //! Invariant: a node serves a generation only with the store that it had when that generation was chosen.
 
-use super::choice::{Chooser, MIN_FAULT_TOLERANT_SERVERS, NodeCaller, ServerChoice, ServerSet};
+use super::choice::{MIN_FAULT_TOLERANT_SERVERS, NodeCaller, ServerChoice, ServerChooser, ServerSet};
 use super::{Generation, Options, TimestampRequest, Timestamps};
 use crate::consensus::{Consensus, Registry};
 use crate::coordinator::{Coordination, Role};
@@ -31,7 +31,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(1);
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The name of the record that holds the store's ID.
-const STORE: &str = "store";
+const STORE_ID_RECORD: &str = "store";
 
 /// The components of a node that the timestamp service uses.
 pub struct TimestampContext {
@@ -54,7 +54,7 @@ pub struct ClusterTimestamps {
     options: Options,
     context: TimestampContext,
     /// The random ID of this node's store.
-    store: u64,
+    store_id: u64,
     choosing: tokio::sync::Mutex<()>,
     /// Held while a generation is opened, so that its server is opened only once.
     opening: parking_lot::Mutex<()>,
@@ -69,11 +69,11 @@ impl ClusterTimestamps {
     /// Returns the store's errors.
     pub async fn begin(options: Options, context: TimestampContext) -> Result<Arc<ClusterTimestamps>> {
         let records = Records::open(&context.store)?;
-        let store = match records.read(STORE)? {
-            Some(store) => store,
+        let store_id = match records.read(STORE_ID_RECORD)? {
+            Some(store_id) => store_id,
             None => {
                 let generated = rand::random();
-                records.write(STORE, &generated).await?;
+                records.write(STORE_ID_RECORD, &generated).await?;
                 generated
             }
         };
@@ -81,12 +81,12 @@ impl ClusterTimestamps {
             this: this.clone(),
             options,
             context,
-            store,
+            store_id,
             choosing: tokio::sync::Mutex::default(),
             opening: parking_lot::Mutex::default(),
             current: watch::Sender::new(None),
         });
-        tokio::spawn(follow(timestamps.this.clone()));
+        tokio::spawn(follow_server_choice(timestamps.this.clone()));
         Ok(timestamps)
     }
 
@@ -97,7 +97,7 @@ impl ClusterTimestamps {
     /// Returns `SiteUnavailable` if too few servers respond in time or the servers cannot be chosen now, and
     /// `ProgramLimit` if too many requests are waiting. Both are safe to retry.
     pub async fn generate(&self, count: u16) -> Result<Vec<Timestamp>> {
-        self.at_least(Generation::FIRST.number).await?;
+        self.generation_at_least(Generation::FIRST.number).await?;
         let mut generated = try_join_all((0..count).map(|_| self.next())).await?;
         generated.sort_unstable();
         Ok(generated)
@@ -110,8 +110,9 @@ impl ClusterTimestamps {
     pub async fn next(&self) -> Result<Timestamp> {
         let mut current = self.current.subscribe();
         loop {
-            let none = || Error::new(ErrorKind::SiteUnavailable, "timestamp servers have not been chosen yet");
-            let timestamps = current.borrow_and_update().clone().ok_or_else(none)?;
+            let not_chosen_error =
+                || Error::new(ErrorKind::SiteUnavailable, "timestamp servers have not been chosen yet");
+            let timestamps = current.borrow_and_update().clone().ok_or_else(not_chosen_error)?;
             // The servers of a generation that is being replaced do not reply, so retry in the next generation.
             tokio::select! {
                 biased;
@@ -122,8 +123,8 @@ impl ClusterTimestamps {
     }
 
     /// Returns the given generation or a later one. Asks the coordinator to make the first choice if there is none.
-    async fn at_least(&self, generation: u64) -> Result<Arc<Timestamps>> {
-        if let Some(current) = self.current_from(generation) {
+    async fn generation_at_least(&self, generation: u64) -> Result<Arc<Timestamps>> {
+        if let Some(current) = self.current_if_at_least(generation) {
             return Ok(current);
         }
         let choice = match (self.replicated_choice()?, self.coordinator()) {
@@ -136,22 +137,23 @@ impl ClusterTimestamps {
         self.adopt(choice)
     }
 
-    fn current_from(&self, generation: u64) -> Option<Arc<Timestamps>> {
+    fn current_if_at_least(&self, generation: u64) -> Option<Arc<Timestamps>> {
         self.current.borrow().clone().filter(|current| current.generation().number >= generation)
     }
 
     /// Switches to a choice, unless this node already has it or a later one.
     fn adopt(
         &self,
-        ServerChoice { generation, servers: ServerSet { lanes, stores } }: ServerChoice,
+        ServerChoice { generation, servers: ServerSet { server_list, stores } }: ServerChoice,
     ) -> Result<Arc<Timestamps>> {
         let _opening = self.opening.lock();
-        if let Some(current) = self.current_from(generation.number) {
+        if let Some(current) = self.current_if_at_least(generation.number) {
             return Ok(current);
         }
         let TimestampContext { store, transport, members, .. } = &self.context;
-        let store = (stores.get(&members.me().node) == Some(&self.store)).then_some(store);
-        let timestamps = Timestamps::open(self.options, store, transport.clone(), members.clone(), lanes, generation)?;
+        let store = (stores.get(&members.me().node) == Some(&self.store_id)).then_some(store);
+        let timestamps =
+            Timestamps::open(self.options, store, transport.clone(), members.clone(), server_list, generation)?;
         let timestamps = Arc::new(timestamps);
         self.current.send_replace(Some(timestamps.clone()));
         Ok(timestamps)
@@ -170,13 +172,13 @@ impl ClusterTimestamps {
         }
     }
 
-    /// Runs [`Chooser::choose`] to completion even if the caller is cancelled, so that two choices never overlap.
+    /// Runs [`ServerChooser::choose`] to completion even if the caller is cancelled, so that two choices never overlap.
     async fn choose(&self, replace: Option<u64>) -> Result<ServerChoice> {
         let shutting_down = || Error::new(ErrorKind::AdminShutdown, "this node is shutting down");
         let this = self.this.upgrade().ok_or_else(shutting_down)?;
         let choosing = tokio::spawn(async move {
-            let _alone = this.choosing.lock().await;
-            Chooser { context: &this.context, nodes: &*this }.choose(replace).await
+            let _guard = this.choosing.lock().await;
+            ServerChooser { context: &this.context, nodes: &*this }.choose(replace).await
         });
         choosing.await.map_err(|panic| Error::internal(panic.to_string()))?
     }
@@ -204,10 +206,15 @@ impl ClusterTimestamps {
         Ok(())
     }
 
-    async fn call<T: DeserializeOwned>(&self, node: NodeId, message: &TimestampRequest, within: Duration) -> Result<T> {
+    async fn call<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        message: &TimestampRequest,
+        timeout: Duration,
+    ) -> Result<T> {
         let TimestampContext { members, transport, .. } = &self.context;
         let (address, message) = (members.address(node)?, wire::encode(message)?);
-        wire::decode(&transport.call(&address, Service::Timestamps, message, within).await?)
+        wire::decode(&transport.call(&address, Service::Timestamps, message, timeout).await?)
     }
 }
 
@@ -223,10 +230,10 @@ impl NodeCaller for ClusterTimestamps {
 /// Gives a restored store a new ID. This ends its role as a server of the current generation, because it has lost its
 /// clock.
 pub(crate) async fn retire(records: &Records) -> Result<()> {
-    records.write(STORE, &rand::random::<u64>()).await
+    records.write(STORE_ID_RECORD, &rand::random::<u64>()).await
 }
 
-async fn follow(this: Weak<ClusterTimestamps>) {
+async fn follow_server_choice(this: Weak<ClusterTimestamps>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(this) = this.upgrade() else { return };
@@ -241,11 +248,13 @@ impl RpcHandler for ClusterTimestamps {
     async fn handle_call(&self, _from: NodeId, message: Bytes) -> Result<Bytes> {
         let first = Generation::FIRST.number;
         match wire::decode(&message)? {
-            TimestampRequest::Tick { lanes, request } => self.at_least(first).await?.tick(first, &lanes, request).await,
-            TimestampRequest::TickIn { generation, lanes, request } => {
-                self.at_least(generation).await?.tick(generation, &lanes, request).await
+            TimestampRequest::Tick { server_list, request } => {
+                self.generation_at_least(first).await?.tick(first, &server_list, request).await
             }
-            TimestampRequest::Store => wire::encode(&self.store),
+            TimestampRequest::TickIn { generation, server_list, request } => {
+                self.generation_at_least(generation).await?.tick(generation, &server_list, request).await
+            }
+            TimestampRequest::Store => wire::encode(&self.store_id),
             TimestampRequest::Servers => match self.choose(None).await? {
                 ServerChoice { generation: Generation::FIRST, servers } => wire::encode(&servers),
                 _ => Err(Error::new(ErrorKind::SiteUnavailable, "the timestamp servers have changed")
@@ -253,7 +262,7 @@ impl RpcHandler for ClusterTimestamps {
             },
             TimestampRequest::SupportsGenerations => wire::encode(&()),
             TimestampRequest::Seal { generation } => {
-                wire::encode(&self.at_least(generation).await?.server_of(generation)?.seal().await?)
+                wire::encode(&self.generation_at_least(generation).await?.server_of(generation)?.seal().await?)
             }
             TimestampRequest::Replace { generation } => {
                 self.adopt(self.choose(Some(generation)).await?)?;

@@ -3,7 +3,7 @@
 //!
 //! # Choice of servers
 //!
-//! The protocol requires a fixed list of servers ([`Lanes`]). Each server stores the list together with its *limit*, a
+//! The protocol requires a fixed list of servers ([`ServerList`]). Each server stores the list together with its *limit*, a
 //! durable upper bound on its clock. Each request includes the list, so a node with the wrong list gets no timestamps
 //! instead of wrong ones. To change the list, the coordinator ends one generation of the protocol and starts the next
 //! (`choice.rs`).
@@ -36,32 +36,32 @@ use std::time::Duration;
 
 /// The nodes that act as timestamp servers, in server ID order. The set is fixed for a generation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Lanes(Vec<NodeId>);
+pub struct ServerList(Vec<NodeId>);
 
-impl Lanes {
+impl ServerList {
     /// Chooses the servers from the given nodes. It uses an odd number, because one more server would require one more
     /// response and tolerate no more failures.
     ///
     /// # Errors
     /// Returns `InvalidParameterValue` if there are no nodes.
-    pub fn among(founders: impl IntoIterator<Item = NodeId>) -> Result<Lanes> {
-        let mut nodes: Vec<NodeId> = founders.into_iter().collect();
+    pub fn choose_from(candidates: impl IntoIterator<Item = NodeId>) -> Result<ServerList> {
+        let mut nodes: Vec<NodeId> = candidates.into_iter().collect();
         nodes.sort_unstable();
         nodes.dedup();
         nodes.truncate(usize::from(ServerCount::MAX));
         if nodes.len().is_multiple_of(2) {
             nodes.pop();
         }
-        let lanes = Lanes(nodes);
-        lanes.servers().map(|_| lanes)
+        let server_list = ServerList(nodes);
+        server_list.server_count().map(|_| server_list)
     }
 
-    fn servers(&self) -> Result<ServerCount> {
+    fn server_count(&self) -> Result<ServerCount> {
         let number = u8::try_from(self.0.len()).unwrap_or(u8::MAX);
         ServerCount::new(number).map_err(|error| Error::new(ErrorKind::InvalidParameterValue, error.to_string()))
     }
 
-    fn of(&self, node: NodeId) -> Option<ServerId> {
+    fn server_id(&self, node: NodeId) -> Option<ServerId> {
         (0..).map(ServerId).zip(&self.0).find(|(_, server)| **server == node).map(|(id, _)| id)
     }
 
@@ -86,13 +86,13 @@ impl Generation {
 #[derive(Serialize, Deserialize)]
 enum TimestampRequest {
     /// A request to a server of the first generation. The response is a [`Reply`].
-    Tick { lanes: Lanes, request: Request },
+    Tick { server_list: ServerList, request: Request },
     /// Requests the random ID of the node's store.
     Store,
     /// Requests the set of servers from the coordinator, which chooses it if necessary.
     Servers,
     /// A request to a server of a later generation. The response is a [`Reply`].
-    TickIn { generation: u64, lanes: Lanes, request: Request },
+    TickIn { generation: u64, server_list: ServerList, request: Request },
     /// Fails on a node whose release supports only the first generation.
     SupportsGenerations,
     /// Stops a server permanently. The response is an upper bound on the timestamps that it issued.
@@ -118,9 +118,9 @@ impl Timestamps {
         store: &Arc<Store>,
         transport: Arc<dyn Transport>,
         members: Arc<Members>,
-        lanes: Lanes,
+        server_list: ServerList,
     ) -> Result<Timestamps> {
-        Timestamps::open(options, Some(store), transport, members, lanes, Generation::FIRST)
+        Timestamps::open(options, Some(store), transport, members, server_list, Generation::FIRST)
     }
 
     /// Opens one generation. Without a store, this node acts only as a client.
@@ -129,14 +129,22 @@ impl Timestamps {
         store: Option<&Arc<Store>>,
         transport: Arc<dyn Transport>,
         members: Arc<Members>,
-        lanes: Lanes,
+        server_list: ServerList,
         generation: Generation,
     ) -> Result<Timestamps> {
-        let (me, servers) = (members.me(), lanes.servers()?);
-        let server = store.zip(lanes.of(me.node)).map(|(store, id)| Server::open(store, generation, &lanes, id));
+        let (me, servers) = (members.me(), server_list.server_count()?);
+        let server = store
+            .zip(server_list.server_id(me.node))
+            .map(|(store, id)| Server::open(store, generation, &server_list, id));
         let server = server.transpose()?;
-        let router =
-            Arc::new(ServerRouter { generation, lanes, server, transport, members, timeout: options.request_timeout });
+        let router = Arc::new(ServerRouter {
+            generation,
+            server_list,
+            server,
+            transport,
+            members,
+            timeout: options.request_timeout,
+        });
         Ok(Timestamps { client: Client::begin(me, servers, options, router.clone()), router })
     }
 
@@ -146,8 +154,8 @@ impl Timestamps {
 
     /// Returns true if this node is one of the servers, but is sealed or has lost its store.
     fn has_stopped_serving(&self) -> bool {
-        let ServerRouter { lanes, members, server, .. } = &*self.router;
-        lanes.of(members.me().node).is_some() && server.as_ref().is_none_or(|server| server.is_sealed())
+        let ServerRouter { server_list, members, server, .. } = &*self.router;
+        server_list.server_id(members.me().node).is_some() && server.as_ref().is_none_or(|server| server.is_sealed())
     }
 
     fn server_of(&self, generation: u64) -> Result<&Server> {
@@ -169,10 +177,10 @@ impl Timestamps {
     }
 
     /// Handles a request from a client, after checking that the client uses the same server list.
-    async fn tick(&self, generation: u64, lanes: &Lanes, request: Request) -> Result<Bytes> {
+    async fn tick(&self, generation: u64, server_list: &ServerList, request: Request) -> Result<Bytes> {
         let server = self.server_of(generation)?;
-        if *lanes != self.router.lanes {
-            let message = format!("the timestamp servers are {:?}, not {:?}", self.router.lanes.0, lanes.0);
+        if *server_list != self.router.server_list {
+            let message = format!("the timestamp servers are {:?}, not {:?}", self.router.server_list.0, server_list.0);
             return Err(Error::new(ErrorKind::CantChangeParameter, message)
                 .hint("All nodes of a cluster must use the same timestamp servers, in the same order."));
         }
@@ -184,7 +192,9 @@ impl Timestamps {
 impl RpcHandler for Timestamps {
     async fn handle_call(&self, _from: NodeId, message: Bytes) -> Result<Bytes> {
         match wire::decode(&message)? {
-            TimestampRequest::Tick { lanes, request } => self.tick(Generation::FIRST.number, &lanes, request).await,
+            TimestampRequest::Tick { server_list, request } => {
+                self.tick(Generation::FIRST.number, &server_list, request).await
+            }
             _ => Err(Error::unsupported("choosing timestamp servers is not supported")),
         }
     }
@@ -192,14 +202,14 @@ impl RpcHandler for Timestamps {
 
 impl fmt::Debug for Timestamps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Timestamps").field("server_list", &self.router.lanes).finish_non_exhaustive()
+        f.debug_struct("Timestamps").field("server_list", &self.router.server_list).finish_non_exhaustive()
     }
 }
 
 /// Routes requests to the servers, one of which may be this node.
 struct ServerRouter {
     generation: Generation,
-    lanes: Lanes,
+    server_list: ServerList,
     server: Option<Arc<Server>>,
     transport: Arc<dyn Transport>,
     members: Arc<Members>,
@@ -208,15 +218,15 @@ struct ServerRouter {
 
 impl ServerRouter {
     async fn call(&self, server: ServerId, request: Request) -> Result<Reply> {
-        let node = self.lanes.node(server).ok_or_else(|| Error::internal("timestamp server does not exist"))?;
+        let node = self.server_list.node(server).ok_or_else(|| Error::internal("timestamp server does not exist"))?;
         if let Some(server) = self.server.as_ref().filter(|_| node == self.members.me().node) {
             return server.handle_request(request).await;
         }
         let address = self.members.address(node)?;
-        let lanes = self.lanes.clone();
+        let server_list = self.server_list.clone();
         let message = wire::encode(&match self.generation {
-            Generation::FIRST => TimestampRequest::Tick { lanes, request },
-            Generation { number, .. } => TimestampRequest::TickIn { generation: number, lanes, request },
+            Generation::FIRST => TimestampRequest::Tick { server_list, request },
+            Generation { number, .. } => TimestampRequest::TickIn { generation: number, server_list, request },
         })?;
         wire::decode(&self.transport.call(&address, Service::Timestamps, message, self.timeout).await?)
     }
@@ -228,8 +238,8 @@ mod tests {
 
     #[test]
     fn chooses_odd_number_of_servers_in_id_order() -> Result<()> {
-        let among = |nodes: &[u16]| Lanes::among(nodes.iter().copied().map(NodeId));
-        assert_eq!(among(&[7, 3, 5])?, Lanes(vec![NodeId(3), NodeId(5), NodeId(7)]));
+        let among = |nodes: &[u16]| ServerList::choose_from(nodes.iter().copied().map(NodeId));
+        assert_eq!(among(&[7, 3, 5])?, ServerList(vec![NodeId(3), NodeId(5), NodeId(7)]));
         assert_eq!(among(&[4, 2, 1, 3, 4])?, among(&[1, 2, 3])?);
         assert_eq!(among(&[2, 1])?, among(&[1])?);
         assert!(among(&[]).is_err());

@@ -3,7 +3,7 @@
 //!
 //! Invariant: only one task writes the limit at a time, so a lower limit never replaces a higher one.
 
-use super::{Generation, Lanes};
+use super::{Generation, ServerList};
 use crate::clock::{Alarm, Driver};
 use crate::records::Records;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};
@@ -28,7 +28,7 @@ const MAX_WAITING_REQUESTS: usize = 4096;
 /// The persistent state of a server.
 #[derive(Serialize, Deserialize)]
 struct StoredLimit {
-    lanes: Lanes,
+    server_list: ServerList,
     limit: u64,
 }
 
@@ -36,7 +36,7 @@ struct StoredLimit {
 pub(super) struct Server {
     this: Weak<Server>,
     generation: Generation,
-    lanes: Lanes,
+    server_list: ServerList,
     is_sealed: AtomicBool,
     records: Records,
     alarm: Alarm,
@@ -63,13 +63,20 @@ fn seal_record(generation: Generation) -> String {
 }
 
 impl Server {
-    pub(super) fn open(store: &Arc<Store>, generation: Generation, lanes: &Lanes, id: ServerId) -> Result<Arc<Server>> {
-        let (records, servers) = (Records::open(store)?, lanes.servers()?);
+    pub(super) fn open(
+        store: &Arc<Store>,
+        generation: Generation,
+        server_list: &ServerList,
+        id: ServerId,
+    ) -> Result<Arc<Server>> {
+        let (records, servers) = (Records::open(store)?, server_list.server_count()?);
         let is_sealed = records.read::<bool>(&seal_record(generation))?.is_some();
         let limit = match records.read::<StoredLimit>(&limit_record(generation))? {
-            Some(stored) if stored.lanes != *lanes => {
-                let message =
-                    format!("this node belongs to the timestamp server set {:?}, not {:?}", stored.lanes.0, lanes.0);
+            Some(stored) if stored.server_list != *server_list => {
+                let message = format!(
+                    "this node belongs to the timestamp server set {:?}, not {:?}",
+                    stored.server_list.0, server_list.0
+                );
                 return Err(Error::new(ErrorKind::CantChangeParameter, message));
             }
             Some(stored) => stored.limit,
@@ -80,7 +87,7 @@ impl Server {
         let server = Arc::new_cyclic(|this| Server {
             this: this.clone(),
             generation,
-            lanes: lanes.clone(),
+            server_list: server_list.clone(),
             is_sealed: AtomicBool::new(is_sealed),
             records,
             alarm,
@@ -102,7 +109,7 @@ impl Server {
         let Some(stored) = self.records.read::<StoredLimit>(&limit_record(self.generation))? else {
             return Ok(self.generation.floor);
         };
-        Ok(self.lanes.servers()?.timestamp(ServerId(0), stored.limit + 1))
+        Ok(self.server_list.server_count()?.timestamp(ServerId(0), stored.limit + 1))
     }
 
     pub(super) async fn handle_request(&self, request: Request) -> Result<Reply> {
@@ -161,8 +168,11 @@ impl Server {
 
     fn reply(&self, session: SessionId, reply: Result<Reply>) {
         let mut state = self.state.lock();
-        let waits = |(waiter, request): &(SessionId, oneshot::Sender<_>)| *waiter == session && !request.is_closed();
-        if let Some((_, request)) = state.waiting.iter().position(waits).and_then(|at| state.waiting.remove(at)) {
+        let is_waiting =
+            |(waiter, request): &(SessionId, oneshot::Sender<_>)| *waiter == session && !request.is_closed();
+        if let Some((_, request)) =
+            state.waiting.iter().position(is_waiting).and_then(|position| state.waiting.remove(position))
+        {
             // The requester may have timed out. An unused clock value is harmless.
             let _ = request.send(reply);
         }
@@ -171,9 +181,9 @@ impl Server {
 
 async fn persist(server: Weak<Server>, limit: u64) {
     let Some(server) = server.upgrade() else { return };
-    let stored = StoredLimit { lanes: server.lanes.clone(), limit };
-    let written = server.records.write(&limit_record(server.generation), &stored).await;
-    server.step(match written {
+    let stored = StoredLimit { server_list: server.server_list.clone(), limit };
+    let write_result = server.records.write(&limit_record(server.generation), &stored).await;
+    server.step(match write_result {
         Ok(()) => Input::Persisted(limit),
         Err(error) => {
             tracing::warn!(%error, "could not write the timestamp limit");

@@ -56,16 +56,16 @@ impl Cluster {
         let process = Process::start(&self.network, node, self.dir.path())?;
         let (replica, coordination) = {
             let handle = process.handle();
-            let _inside = handle.enter();
+            let _runtime_guard = handle.enter();
             let replica = Replica::begin(&self.log, &[1, 2, 3]);
-            (replica.clone(), Coordination::begin(self.options, replica, process.members.clone()))
+            (replica.clone(), Coordination::start(self.options, replica, process.members.clone()))
         };
         self.observer.watch(node, coordination.clone());
         self.nodes.insert(node, Node { coordination, replica, process });
         Ok(())
     }
 
-    fn holder(&self) -> Option<u16> {
+    fn lease_holder(&self) -> Option<u16> {
         self.nodes.iter().find(|(_, node)| node.coordination.held_epoch().is_some()).map(|(id, _)| *id)
     }
 
@@ -75,10 +75,10 @@ impl Cluster {
         description: &str,
         predicate: impl Fn(u16) -> bool,
     ) -> Result<u16, Box<dyn std::error::Error>> {
-        let mut found = None;
+        let mut coordinator = None;
         eventually(description, || {
-            found = self.holder().filter(|holder| predicate(*holder));
-            found.is_some_and(|holder| {
+            coordinator = self.lease_holder().filter(|holder| predicate(*holder));
+            coordinator.is_some_and(|holder| {
                 self.nodes.iter().all(|(id, node)| match *node.coordination.role().borrow() {
                     Role::Coordinator { .. } => *id == holder,
                     Role::Follower { node, .. } => node == NodeId(holder),
@@ -86,35 +86,35 @@ impl Cluster {
                 })
             })
         })?;
-        found.ok_or_else(|| description.to_owned().into())
+        coordinator.ok_or_else(|| description.to_owned().into())
     }
 }
 
-type Watched = Arc<Mutex<Vec<(u16, Arc<Coordination>)>>>;
+type WatchedNodes = Arc<Mutex<Vec<(u16, Arc<Coordination>)>>>;
 
 /// Continuously polls all nodes for the coordinator role. Killed nodes are included, because their peers cannot
 /// distinguish them from paused nodes.
 struct Observer {
-    watched: Watched,
+    watched: WatchedNodes,
     stopped: Arc<AtomicBool>,
     thread: Option<JoinHandle<Vec<(u64, u16)>>>,
 }
 
 impl Observer {
     fn begin() -> Observer {
-        let (watched, stopped) = (Watched::default(), Arc::<AtomicBool>::default());
+        let (watched, stopped) = (WatchedNodes::default(), Arc::<AtomicBool>::default());
         let thread = std::thread::spawn({
             let (watched, stopped) = (watched.clone(), stopped.clone());
             move || {
-                let mut seen = vec![];
+                let mut observations = vec![];
                 while !stopped.load(Ordering::Relaxed) {
                     for (node, coordination) in watched.lock().iter() {
-                        seen.extend(coordination.held_epoch().map(|epoch| (epoch, *node)));
-                        seen.dedup();
+                        observations.extend(coordination.held_epoch().map(|epoch| (epoch, *node)));
+                        observations.dedup();
                     }
                     std::thread::sleep(Duration::from_micros(200));
                 }
-                seen
+                observations
             }
         });
         Observer { watched, stopped, thread: Some(thread) }
@@ -128,13 +128,13 @@ impl Observer {
     /// would appear again after the later one.
     fn end(mut self) -> TestResult {
         self.stopped.store(true, Ordering::Relaxed);
-        let seen = self.thread.take().map(JoinHandle::join).ok_or("the observer was already stopped")?;
-        let seen = seen.map_err(|_| "the observer panicked")?;
-        let in_order = seen.is_sorted_by(|(before, _), (after, _)| before < after);
-        if in_order && !seen.is_empty() {
+        let observations = self.thread.take().map(JoinHandle::join).ok_or("the observer was already stopped")?;
+        let observations = observations.map_err(|_| "the observer panicked")?;
+        let in_order = observations.is_sorted_by(|(before, _), (after, _)| before < after);
+        if in_order && !observations.is_empty() {
             Ok(())
         } else {
-            Err(format!("observed (epoch, node) sequence: {seen:?}").into())
+            Err(format!("observed (epoch, node) sequence: {observations:?}").into())
         }
     }
 }
@@ -156,7 +156,7 @@ fn paused_coordinator_loses_role_before_resuming() -> TestResult {
     let first = cluster.wait_for_coordinator("a coordinator is elected", |_| true)?;
     let stopped = &cluster.nodes[&first];
     let resume = stopped.process.pause()?;
-    eventually("another node is the coordinator", || cluster.holder().is_some_and(|node| node != first))?;
+    eventually("another node is the coordinator", || cluster.lease_holder().is_some_and(|node| node != first))?;
     // None of the node's tasks has run since the pause, but the lease check reads the clock and so detects the expiry.
     assert_eq!(stopped.coordination.held_epoch(), None);
     drop(resume);
@@ -169,13 +169,13 @@ fn partitioned_coordinator_steps_down() -> TestResult {
     let cluster = Cluster::of(Policy::Raft)?;
     let first = cluster.wait_for_coordinator("a coordinator is elected", |_| true)?;
     let isolated = &cluster.nodes[&first];
-    isolated.replica.cut.store(true, Ordering::Relaxed);
+    isolated.replica.is_partitioned.store(true, Ordering::Relaxed);
     let mut role = isolated.coordination.role();
     let handle = isolated.process.handle();
     let lost = role.wait_for(|role| *role == Role::Vacant);
     handle.block_on(async { tokio::time::timeout(Duration::from_secs(30), lost).await.map(drop) })?;
-    eventually("another node is the coordinator", || cluster.holder().is_some_and(|node| node != first))?;
-    isolated.replica.cut.store(false, Ordering::Relaxed);
+    eventually("another node is the coordinator", || cluster.lease_holder().is_some_and(|node| node != first))?;
+    isolated.replica.is_partitioned.store(false, Ordering::Relaxed);
     cluster.wait_for_coordinator("the old coordinator follows the new one", |node| node != first)?;
     cluster.observer.end()
 }
@@ -184,13 +184,13 @@ fn partitioned_coordinator_steps_down() -> TestResult {
 fn requested_election_hands_over_gracefully() -> TestResult {
     let cluster = Cluster::of(Policy::Raft)?;
     cluster.wait_for_coordinator("a coordinator is elected", |_| true)?;
-    let elect = |at: u16, policy| {
-        let node = &cluster.nodes[&at];
+    let elect = |requester: u16, policy| {
+        let node = &cluster.nodes[&requester];
         node.process.handle().block_on(node.coordination.elect(policy))
     };
     // The result must not depend on the current coordinator or on the node that gets the request.
-    for at in [1, 3] {
-        let nomination = elect(at, Policy::Bully)?;
+    for requester in [1, 3] {
+        let nomination = elect(requester, Policy::Bully)?;
         assert_eq!(nomination.nominee(), Some(NodeId(3)), "{nomination}");
         let scores: Vec<Score> = nomination.candidates.iter().map(|scored| scored.score).collect();
         assert_eq!(scores.len(), 3);
@@ -200,8 +200,8 @@ fn requested_election_hands_over_gracefully() -> TestResult {
         let three = &cluster.nodes[&3];
         three.process.handle().block_on(three.coordination.resign());
         let successor = cluster.wait_for_coordinator("another node is the coordinator", |node| node != 3)?;
-        let nomination = elect(at, Policy::Raft)?;
-        assert_eq!(nomination.outcome, Outcome::Stays(NodeId(successor)), "{nomination}");
+        let nomination = elect(requester, Policy::Raft)?;
+        assert_eq!(nomination.outcome, Outcome::IncumbentRetained(NodeId(successor)), "{nomination}");
     }
     cluster.observer.end()
 }
@@ -212,7 +212,7 @@ fn all_nodes_may_be_stopped_at_once() -> TestResult {
     let cluster = Cluster::of(Policy::Raft)?;
     let first = cluster.wait_for_coordinator("a coordinator is elected", |_| true)?;
     for (_, other) in cluster.nodes.iter().filter(|(id, _)| **id != first) {
-        other.replica.cut.store(true, Ordering::Relaxed);
+        other.replica.is_partitioned.store(true, Ordering::Relaxed);
         let members = other.process.members.clone();
         other.process.handle().spawn(async move {
             tokio::time::sleep(Duration::from_millis(300)).await;
@@ -242,10 +242,10 @@ fn seer_policy_replaces_slow_coordinator() -> TestResult {
     for _ in 0..2 {
         let slow = cluster.wait_for_coordinator("a coordinator is elected", |_| true)?;
         for (id, node) in &cluster.nodes {
-            let apply = Duration::from_millis(if *id == slow { 500 } else { 1 });
+            let apply_time = Duration::from_millis(if *id == slow { 500 } else { 1 });
             let handle = node.process.handle();
-            let _inside = handle.enter();
-            node.process.members.set_stats(NodeStats { apply, ..NodeStats::default() });
+            let _runtime_guard = handle.enter();
+            node.process.members.set_stats(NodeStats { apply_time, ..NodeStats::default() });
         }
         cluster.wait_for_coordinator("a faster node is the coordinator", |node| node != slow)?;
     }

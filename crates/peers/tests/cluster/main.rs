@@ -17,10 +17,10 @@ type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 /// Waits until `condition` is true.
 fn eventually(description: &str, mut condition: impl FnMut() -> bool) -> TestResult {
-    let began = Instant::now();
+    let started_at = Instant::now();
     while !condition() {
-        if began.elapsed() > Duration::from_secs(30) {
-            return Err(format!("timed out after {:?} waiting until {description}", began.elapsed()).into());
+        if started_at.elapsed() > Duration::from_secs(30) {
+            return Err(format!("timed out after {:?} waiting until {description}", started_at.elapsed()).into());
         }
         std::thread::sleep(Duration::from_millis(2));
     }

@@ -8,14 +8,16 @@ use atoll_peers::membership::{State, View};
 use atoll_protocol::Incarnation;
 use std::time::Duration;
 
-fn view(at: &Process, node: u16) -> Option<View> {
-    at.members.views().into_iter().find(|view| view.node == NodeId(node))
+fn view(observer: &Process, node: u16) -> Option<View> {
+    observer.members.views().into_iter().find(|view| view.node == NodeId(node))
 }
 
 /// Returns true if every one of the given nodes reports `state` for the incarnation.
-fn all_see<'a>(at: impl IntoIterator<Item = &'a Process>, incarnation: Incarnation, state: State) -> bool {
-    at.into_iter()
-        .all(|at| view(at, incarnation.node.0).is_some_and(|view| (view.state, view.run) == (state, incarnation.run)))
+fn all_see<'a>(observers: impl IntoIterator<Item = &'a Process>, incarnation: Incarnation, state: State) -> bool {
+    observers.into_iter().all(|observers| {
+        view(observers, incarnation.node.0)
+            .is_some_and(|view| (view.state, view.incarnation) == (state, incarnation.number))
+    })
 }
 
 fn all_see_all(nodes: &[Process]) -> bool {
@@ -36,7 +38,7 @@ fn detects_killed_and_restarted_nodes() -> TestResult {
     drop(nodes.pop());
     eventually("node 3 is down", || all_see(&nodes, first, State::Down))?;
     nodes.push(Process::start(&network, 3, dir.path())?);
-    let second = Incarnation { run: first.run + 1, ..first };
+    let second = Incarnation { number: first.number + 1, ..first };
     eventually("node 3 is alive in its second incarnation", || all_see(&nodes, second, State::Alive))?;
     eventually("the crash of node 3 is counted", || view(&nodes[0], 3).is_some_and(|view| view.crashes == 1))
 }
@@ -52,7 +54,7 @@ fn partitioned_node_is_down_until_reachable_again() -> TestResult {
     network.cut(&address(2), &address(3));
     network.cut(&address(3), &address(2));
     eventually("node 2 sees node 3 as alive without direct contact", || {
-        view(&nodes[1], 3).is_some_and(|view| !view.heard && view.state == State::Alive)
+        view(&nodes[1], 3).is_some_and(|view| !view.is_directly_reachable && view.state == State::Alive)
     })?;
 
     network.cut(&address(1), &address(3));
@@ -80,7 +82,9 @@ fn node_can_leave_and_rejoin() -> TestResult {
     eventually("node 2 has left", || all_see([&one], first, State::Left))?;
     drop(two);
     let two = Process::start(&network, 2, dir.path())?;
-    eventually("node 2 is back", || all_see([&one, &two], Incarnation { run: first.run + 1, ..first }, State::Alive))
+    eventually("node 2 is back", || {
+        all_see([&one, &two], Incarnation { number: first.number + 1, ..first }, State::Alive)
+    })
 }
 
 #[test]

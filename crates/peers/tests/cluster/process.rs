@@ -41,13 +41,13 @@ impl Process {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| Error::internal(error.to_string()))?;
         let store = Arc::new(Store::open(dir.join(node.to_string()), StoreOptions::default())?);
-        let run = runtime.block_on(IncarnationRecord::begin(&store))?;
-        let identity = Identity { cluster, node: NodeId(node), run, address: address(node) };
+        let record = runtime.block_on(IncarnationRecord::begin(&store))?;
+        let identity = Identity { cluster, node: NodeId(node), incarnation_record: record, address: address(node) };
         let transport = network.transport(NodeId(node), &address(node));
         let options = Options::new(Duration::from_millis(250), Duration::from_secs(1));
         let options = options.map_err(|error| Error::internal(error.to_string()))?;
         let members = {
-            let _inside = runtime.enter();
+            let _runtime_guard = runtime.enter();
             Members::begin(options, transport.clone(), identity, [address(1)])
         };
         let mut process = Process {
@@ -65,8 +65,8 @@ impl Process {
 
     /// Registers the handler for a service.
     pub fn register_handler(&mut self, service: Service, handler: Arc<dyn RpcHandler>) {
-        let inside = RuntimeBoundHandler { process: self.handle(), handler };
-        self.handlers = std::mem::take(&mut self.handlers).with(service, Arc::new(inside));
+        let bound_handler = RuntimeBoundHandler { process: self.handle(), handler };
+        self.handlers = std::mem::take(&mut self.handlers).with(service, Arc::new(bound_handler));
         self.network.listen(&address(self.node.0), self.handlers.clone());
     }
 
@@ -107,7 +107,7 @@ struct RuntimeBoundHandler {
 impl RpcHandler for RuntimeBoundHandler {
     async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes, Error> {
         let handler = self.handler.clone();
-        let answer = self.process.spawn(async move { handler.handle_call(from, request).await });
-        answer.await.unwrap_or_else(|_| Err(Error::internal("the process has exited")))
+        let response = self.process.spawn(async move { handler.handle_call(from, request).await });
+        response.await.unwrap_or_else(|_| Err(Error::internal("the process has exited")))
     }
 }

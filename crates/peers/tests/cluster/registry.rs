@@ -22,7 +22,7 @@ pub struct Replica {
     register: watch::Sender<Option<Register>>,
     applied: AtomicUsize,
     /// True if the node is partitioned from all others.
-    pub cut: AtomicBool,
+    pub is_partitioned: AtomicBool,
 }
 
 impl Replica {
@@ -33,7 +33,7 @@ impl Replica {
             voters: voters.iter().copied().map(NodeId).collect(),
             register: watch::Sender::new(None),
             applied: AtomicUsize::new(0),
-            cut: AtomicBool::new(false),
+            is_partitioned: AtomicBool::new(false),
         });
         // Restore the state that the node had when it stopped.
         while replica.apply_next() {}
@@ -42,7 +42,7 @@ impl Replica {
             async move {
                 loop {
                     delay().await;
-                    if !replica.cut.load(Ordering::Relaxed) {
+                    if !replica.is_partitioned.load(Ordering::Relaxed) {
                         replica.apply_next();
                     }
                 }
@@ -52,9 +52,9 @@ impl Replica {
     }
 
     fn apply_next(&self) -> bool {
-        let at = self.applied.load(Ordering::Relaxed);
-        let Some(proposal) = self.log.0.lock().get(at).copied() else { return false };
-        self.applied.store(at + 1, Ordering::Relaxed);
+        let position = self.applied.load(Ordering::Relaxed);
+        let Some(proposal) = self.log.0.lock().get(position).copied() else { return false };
+        self.applied.store(position + 1, Ordering::Relaxed);
         self.register.send_if_modified(|register| Register::compare_and_set(register, &proposal));
         true
     }
@@ -68,7 +68,7 @@ async fn delay() {
 impl Registry for Replica {
     async fn propose(&self, proposal: Proposal) -> Result<()> {
         delay().await;
-        if self.cut.load(Ordering::Relaxed) {
+        if self.is_partitioned.load(Ordering::Relaxed) {
             return Err(Error::new(ErrorKind::SiteUnavailable, "no majority"));
         }
         self.log.0.lock().push(proposal);

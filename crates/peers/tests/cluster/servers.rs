@@ -41,13 +41,13 @@ fn start(network: &Network, id: u16, dir: &Path) -> Result<Node> {
     })?;
     let members = process.members.clone();
     let coordination = {
-        let _inside = handle.enter();
+        let _runtime_guard = handle.enter();
         let options = coordinator::Options { lease: Duration::from_millis(600), ..coordinator::Options::default() };
-        Coordination::begin(options, consensus.clone(), members.clone())
+        Coordination::start(options, consensus.clone(), members.clone())
     };
-    let place = TimestampContext { store, transport, consensus: consensus.clone(), members, coordination };
+    let context = TimestampContext { store, transport, consensus: consensus.clone(), members, coordination };
     let options = Options { timeout: Duration::from_secs(1), ..Options::default() };
-    let timestamps = handle.block_on(ClusterTimestamps::begin(options, place))?;
+    let timestamps = handle.block_on(ClusterTimestamps::begin(options, context))?;
     process.register_handler(Service::Timestamps, timestamps.clone());
     Ok(Node { consensus, timestamps, process })
 }
@@ -69,7 +69,7 @@ impl Node {
 
     /// Waits until the generation of timestamp servers in this node's metadata replica differs from `before`, and
     /// returns the new one.
-    fn wait_for_other_servers(&self, before: Option<&[u8]>) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
+    fn wait_for_new_generation(&self, before: Option<&[u8]>) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
         let current = || self.consensus.value(b"timestamps/generation");
         eventually("the servers are replaced", || current().as_deref() != before)?;
         Ok(current().unwrap_or_default())
@@ -78,7 +78,7 @@ impl Node {
 
 #[test]
 fn survives_loss_of_server_disks_one_by_one() -> TestResult {
-    let (network, dir, lost) = (Network::default(), tempfile::tempdir()?, tempfile::tempdir()?);
+    let (network, dir, empty_dir) = (Network::default(), tempfile::tempdir()?, tempfile::tempdir()?);
     let one = start(&network, 1, dir.path())?;
     let two = start(&network, 2, dir.path())?;
     let three = start(&network, 3, dir.path())?;
@@ -89,15 +89,15 @@ fn survives_loss_of_server_disks_one_by_one() -> TestResult {
     issued.extend(one.wait_for_timestamps("the restarted node gets timestamps")?);
 
     drop(three);
-    let three = start(&network, 3, lost.path())?;
+    let three = start(&network, 3, empty_dir.path())?;
     issued.extend(three.wait_for_timestamps("the node with a new disk gets timestamps")?);
-    let second = one.wait_for_other_servers(None)?;
+    let second_generation = one.wait_for_new_generation(None)?;
     issued.extend(two.wait_for_timestamps("the second generation issues timestamps")?);
     drop(two);
     issued.extend(one.wait_for_timestamps("the node with the new disk acts as a server")?);
-    let two = start(&network, 2, lost.path())?;
-    two.wait_for_other_servers(None)?;
-    one.wait_for_other_servers(Some(&second))?;
+    let two = start(&network, 2, empty_dir.path())?;
+    two.wait_for_new_generation(None)?;
+    one.wait_for_new_generation(Some(&second_generation))?;
     drop(one);
     issued.extend(two.wait_for_timestamps("the two nodes with new disks issue timestamps")?);
     assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");
@@ -115,7 +115,7 @@ fn tolerates_loss_of_first_server_after_growing_to_three_nodes() -> TestResult {
         issued.extend(other.wait_for_timestamps("the new nodes get timestamps")?);
         issued.extend(one.wait_for_timestamps("the first node gets timestamps")?);
     }
-    others[0].wait_for_other_servers(None)?;
+    others[0].wait_for_new_generation(None)?;
     drop(one);
     issued.extend(others[0].wait_for_timestamps("the remaining nodes issue timestamps")?);
     assert!(issued.is_sorted_by(|a, b| a < b), "{issued:?}");

@@ -4,7 +4,7 @@ use super::process::Process;
 use super::{TestResult, eventually};
 use atoll_adapters::transport::memory::Network;
 use atoll_model::{ErrorKind, NodeId, Result, Timestamp};
-use atoll_peers::timestamps::{Lanes, Options, Timestamps};
+use atoll_peers::timestamps::{Options, ServerList, Timestamps};
 use atoll_ports::transport::Service;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,16 +20,16 @@ struct Node {
 
 fn start(network: &Network, node: u16, dir: &Path) -> Result<Node> {
     let mut process = Process::start(network, node, dir)?;
-    let timestamps = begin(&process, &[1, 2, 3], Duration::from_secs(20))?;
+    let timestamps = start_timestamps(&process, &[1, 2, 3], Duration::from_secs(20))?;
     process.register_handler(Service::Timestamps, timestamps.clone());
     Ok(Node { timestamps, process })
 }
 
-fn begin(process: &Process, servers: &[u16], timeout: Duration) -> Result<Arc<Timestamps>> {
+fn start_timestamps(process: &Process, servers: &[u16], timeout: Duration) -> Result<Arc<Timestamps>> {
     let handle = process.handle();
-    let _inside = handle.enter();
+    let _runtime_guard = handle.enter();
     let Process { store, transport, members, .. } = process;
-    let lanes = Lanes::among(servers.iter().copied().map(NodeId))?;
+    let lanes = ServerList::choose_from(servers.iter().copied().map(NodeId))?;
     let options = Options { timeout, ..Options::default() };
     Timestamps::begin(options, store, transport.clone(), members.clone(), lanes).map(Arc::new)
 }
@@ -79,18 +79,18 @@ fn timestamps_are_unique_and_ordered_across_server_restarts() -> TestResult {
     };
     let wait_for_progress = |description: &str, nodes: &BTreeMap<u16, Node>| {
         let count = |id: &u16| counts[id].load(Ordering::Relaxed);
-        let wanted: Vec<(&u16, usize)> = nodes.keys().map(|id| (id, count(id) + 20)).collect();
-        eventually(description, || wanted.iter().all(|(id, wanted)| count(id) >= *wanted))
+        let target: Vec<(&u16, usize)> = nodes.keys().map(|id| (id, count(id) + 20)).collect();
+        eventually(description, || target.iter().all(|(id, target)| count(id) >= *target))
     };
     let mut nodes = BTreeMap::new();
     for id in 1..=4 {
         nodes.insert(id, start(id)?);
     }
     wait_for_progress("all nodes get timestamps, including node 4, which is not a server", &nodes)?;
-    for down in 1..=3 {
-        nodes.remove(&down);
+    for stopped_node in 1..=3 {
+        nodes.remove(&stopped_node);
         wait_for_progress("two servers issue timestamps", &nodes)?;
-        nodes.insert(down, start(down)?);
+        nodes.insert(stopped_node, start(stopped_node)?);
         wait_for_progress("all nodes get timestamps again", &nodes)?;
     }
     issued.stopped.store(true, Ordering::Relaxed);
@@ -105,7 +105,7 @@ fn restarted_server_continues_above_issued_timestamps() -> TestResult {
     for _ in 0..3 {
         let process = Process::start(&network, 1, dir.path())?;
         // The node is the only server, so it cannot recover its clock from a peer.
-        let timestamps = begin(&process, &[1], Duration::from_secs(20))?;
+        let timestamps = start_timestamps(&process, &[1], Duration::from_secs(20))?;
         for _ in 0..3 {
             issued.push(process.handle().block_on(timestamps.next())?);
         }
@@ -123,12 +123,12 @@ fn rejects_different_server_set() -> TestResult {
     };
     one.process.handle().block_on(one.timestamps.next())?;
     // Both servers have replied, so their server set is durable.
-    let other = begin(&one.process, &[1], Duration::from_secs(20)).map_err(|error| error.kind());
+    let other = start_timestamps(&one.process, &[1], Duration::from_secs(20)).map_err(|error| error.kind());
     assert_eq!(other.map(drop), Err(ErrorKind::CantChangeParameter));
 
     let four = Process::start(&network, 4, dir.path())?;
-    let misconfigured = begin(&four, &[2], Duration::from_millis(300))?;
-    let refused = four.handle().block_on(misconfigured.next()).map_err(|error| error.kind());
-    assert_eq!(refused, Err(ErrorKind::SiteUnavailable));
+    let misconfigured = start_timestamps(&four, &[2], Duration::from_millis(300))?;
+    let result = four.handle().block_on(misconfigured.next()).map_err(|error| error.kind());
+    assert_eq!(result, Err(ErrorKind::SiteUnavailable));
     Ok(())
 }

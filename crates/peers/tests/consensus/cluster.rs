@@ -29,7 +29,7 @@ pub const SNAPSHOT_INTERVAL: u64 = 50;
 pub struct Cluster {
     pub network: Network,
     dirs: BTreeMap<u16, TempDir>,
-    up: BTreeMap<u16, (Arc<Consensus>, Arc<Store>)>,
+    running_nodes: BTreeMap<u16, (Arc<Consensus>, Arc<Store>)>,
 }
 
 pub fn address(node: u16) -> String {
@@ -38,7 +38,7 @@ pub fn address(node: u16) -> String {
 
 impl Cluster {
     /// Creates a cluster of voters with the IDs 1 to `nodes`.
-    pub async fn of(nodes: u16) -> Result<Cluster> {
+    pub async fn with_nodes(nodes: u16) -> Result<Cluster> {
         let mut cluster = Cluster::default();
         cluster.start(1).await?.create_cluster(CLUSTER, vec![(b"first".to_vec(), b"value".to_vec())]).await?;
         for node in 2..=nodes {
@@ -58,7 +58,7 @@ impl Cluster {
     }
 
     /// Restarts a stopped node from its store at a different address.
-    pub async fn restart_elsewhere(&mut self, node: u16) -> Result<Arc<Consensus>> {
+    pub async fn restart_at_new_address(&mut self, node: u16) -> Result<Arc<Consensus>> {
         if let Some(dir) = self.dirs.remove(&node) {
             self.dirs.insert(100 + node, dir);
         }
@@ -78,14 +78,14 @@ impl Cluster {
         let transport = self.network.transport(NodeId(id), &address(node));
         let consensus = Consensus::open(options, store.clone(), transport).await?;
         self.network.listen(&address(node), RpcHandlers::default().with(Service::Consensus, consensus.clone()));
-        self.up.insert(node, (consensus.clone(), store));
+        self.running_nodes.insert(node, (consensus.clone(), store));
         Ok(consensus)
     }
 
     /// Stops a node without notifying its peers.
     pub async fn kill(&mut self, node: u16) -> Result<()> {
         self.network.kill(&address(node));
-        if let Some((consensus, store)) = self.up.remove(&node) {
+        if let Some((consensus, store)) = self.running_nodes.remove(&node) {
             consensus.close().await;
             run_blocking(move || store.close()).await?;
         }
@@ -98,15 +98,15 @@ impl Cluster {
     }
 
     pub fn node(&self, node: u16) -> &Arc<Consensus> {
-        &self.up[&node].0
+        &self.running_nodes[&node].0
     }
 
     /// Waits until the running nodes report a running leader, and returns it.
     pub async fn leader(&self) -> Result<u16> {
         let mut leader = None;
         eventually("a leader is elected", || {
-            let mut all = self.up.values().flat_map(|(node, _)| node.members());
-            leader = all.find(|m| m.is_leader && self.up.contains_key(&m.node.0)).map(|m| m.node.0);
+            let mut all = self.running_nodes.values().flat_map(|(node, _)| node.members());
+            leader = all.find(|m| m.is_leader && self.running_nodes.contains_key(&m.node.0)).map(|m| m.node.0);
             leader.is_some()
         })
         .await?;
@@ -114,18 +114,18 @@ impl Cluster {
     }
 
     /// Makes a node the coordinator in a new epoch, and returns its metadata site.
-    pub async fn coordinate(&self, node: u16) -> Result<Arc<dyn Site>> {
+    pub async fn make_coordinator(&self, node: u16) -> Result<Arc<dyn Site>> {
         let consensus = self.node(node);
         loop {
             consensus.wait_until_caught_up().await?;
             let expected = *consensus.register().borrow();
             let epoch = expected.map_or(1, |register| register.epoch + 1);
-            let holder = Incarnation { node: NodeId(node), run: 1 };
+            let holder = Incarnation { node: NodeId(node), number: 1 };
             let value = Register { epoch, holder, renewal: 0, proposed_by: holder };
             consensus.propose(Proposal { expected, value }).await?;
             consensus.wait_until_caught_up().await?;
             if *consensus.register().borrow() == Some(value) {
-                return Ok(consensus.metadata_site(epoch, Consensus::generate_run_id()));
+                return Ok(consensus.metadata_site(epoch, Consensus::generate_incarnation_id()));
             }
         }
     }
@@ -141,26 +141,26 @@ impl Cluster {
 
 /// Opens a store, retrying while its previous owner still holds the lock.
 async fn open(dir: PathBuf) -> Result<Arc<Store>> {
-    let until = Instant::now() + WAIT_TIMEOUT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let dir = dir.clone();
         match run_blocking(move || Store::open(dir, StoreOptions::default())).await {
-            Err(error) if error.kind() == ErrorKind::CannotConnectNow && Instant::now() < until => {}
+            Err(error) if error.kind() == ErrorKind::CannotConnectNow && Instant::now() < deadline => {}
             opened => return opened.map(Arc::new),
         }
     }
 }
 
 /// Runs blocking file I/O on another thread, so that it does not stall the other nodes.
-async fn run_blocking<T: Send + 'static>(act: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(act).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
+async fn run_blocking<T: Send + 'static>(operation: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(operation).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
 }
 
 /// Waits until `condition` is true.
 pub async fn eventually(description: &str, mut condition: impl FnMut() -> bool) -> Result<()> {
-    let until = Instant::now() + WAIT_TIMEOUT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition() {
-        if Instant::now() > until {
+        if Instant::now() > deadline {
             return Err(Error::new(ErrorKind::Internal, format!("timed out waiting until {description}")));
         }
         sleep(Duration::from_millis(10)).await;

@@ -36,20 +36,20 @@ fn address(node: u16) -> String {
 
 /// Opens a store, retrying while tasks of its previous owner still hold the lock.
 async fn open(dir: &Path) -> Result<Arc<Store>> {
-    let until = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let dir = dir.to_owned();
         let options = StoreOptions { disk_reserve: 0, ..StoreOptions::default() };
         match run_blocking(move || Store::open(dir, options)).await {
-            Err(error) if error.kind() == ErrorKind::CannotConnectNow && Instant::now() < until => {}
+            Err(error) if error.kind() == ErrorKind::CannotConnectNow && Instant::now() < deadline => {}
             opened => return opened.map(Arc::new),
         }
     }
 }
 
 /// Runs blocking file I/O on another thread, so that it does not stall the other nodes.
-async fn run_blocking<T: Send + 'static>(act: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(act).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
+async fn run_blocking<T: Send + 'static>(operation: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(operation).await.unwrap_or_else(|panic| Err(Error::internal(panic.to_string())))
 }
 
 async fn start(network: &Network, node: u16, dir: &Path) -> Result<Node> {
@@ -69,17 +69,17 @@ async fn stop(network: &Network, node: u16, Node { consensus, store }: Node) -> 
 }
 
 /// Makes a node the coordinator and returns its metadata site.
-async fn coordinate(node: &Node, id: u16) -> Result<Arc<dyn Site>> {
+async fn make_coordinator(node: &Node, id: u16) -> Result<Arc<dyn Site>> {
     loop {
         node.consensus.wait_until_caught_up().await?;
         let expected = *node.consensus.register().borrow();
         let epoch = expected.map_or(1, |register| register.epoch + 1);
-        let holder = Incarnation { node: NodeId(id), run: 1 };
+        let holder = Incarnation { node: NodeId(id), number: 1 };
         let value = Register { epoch, holder, renewal: 0, proposed_by: holder };
         node.consensus.propose(Proposal { expected, value }).await?;
         node.consensus.wait_until_caught_up().await?;
         if *node.consensus.register().borrow() == Some(value) {
-            return Ok(node.consensus.metadata_site(epoch, Consensus::generate_run_id()));
+            return Ok(node.consensus.metadata_site(epoch, Consensus::generate_incarnation_id()));
         }
     }
 }
@@ -92,34 +92,34 @@ async fn put(metadata: &Arc<dyn Site>, key: &str, value: Vec<u8>) -> Result<()> 
 
 /// Checks that a node has all committed entries and can act as the coordinator.
 async fn check_recovered(node: &Node, id: u16) -> Result<()> {
-    put(&coordinate(node, id).await?, "again", vec![]).await
+    put(&make_coordinator(node, id).await?, "again", vec![]).await
 }
 
-fn journal(dir: &Path) -> PathBuf {
+fn journal_path(dir: &Path) -> PathBuf {
     dir.join("lsm/0.jnl")
 }
 
 /// Reads the journal without its preallocated space.
 fn read_journal(dir: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = fs::read(journal(dir))?;
+    let mut bytes = fs::read(journal_path(dir))?;
     bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
     Ok(bytes)
 }
 
 /// Returns the offset `from`, followed by the end offset of each later commit in the journal.
-fn commits(journal: &[u8], from: usize) -> Vec<usize> {
+fn commit_offsets(journal: &[u8], from: usize) -> Vec<usize> {
     (from..=journal.len()).filter(|end| *end == from || journal[..*end].ends_with(COMMIT_TRAILER)).collect()
 }
 
 /// Copies a data directory, and replaces the copy's journal with `bytes`.
-fn copy(from: &Path, bytes: &[u8]) -> io::Result<TempDir> {
-    fn all(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_with_journal(from: &Path, bytes: &[u8]) -> io::Result<TempDir> {
+    fn copy_recursively(from: &Path, to: &Path) -> io::Result<()> {
         fs::create_dir_all(to)?;
         for entry in fs::read_dir(from)? {
             let path = entry?.path();
             let to = to.join(path.file_name().unwrap_or_default());
             if path.is_dir() {
-                all(&path, &to)?;
+                copy_recursively(&path, &to)?;
             } else if path.extension().is_none_or(|extension| extension != "jnl") {
                 fs::copy(&path, to)?;
             }
@@ -127,8 +127,8 @@ fn copy(from: &Path, bytes: &[u8]) -> io::Result<TempDir> {
         Ok(())
     }
     let copy = tempfile::tempdir()?;
-    all(from, copy.path())?;
-    fs::write(journal(copy.path()), bytes)?;
+    copy_recursively(from, copy.path())?;
+    fs::write(journal_path(copy.path()), bytes)?;
     Ok(copy)
 }
 
@@ -142,16 +142,16 @@ async fn recovers_from_power_failure_during_snapshot_install() -> TestResult {
     two.consensus.join(&[address(1)]).await?;
     let three = start(&network, 3, dirs[2].path()).await?;
     three.consensus.join(&[address(1)]).await?;
-    let metadata = coordinate(&one, 1).await?;
+    let metadata = make_coordinator(&one, 1).await?;
     put(&metadata, "small", vec![]).await?;
     three.consensus.wait_until_caught_up().await?;
 
     // While the node is down, the other nodes eventually compact their logs. The snapshot is as large as a real
     // catalog, so storing it takes some time.
     stop(&network, 3, three).await?;
-    let (mut whole, mut steps, mut attempts) = (vec![], vec![], 0);
+    let (mut full_journal, mut crash_offsets, mut attempts) = (vec![], vec![], 0);
     // Catching up from the log takes one commit. Installing a snapshot takes more.
-    while steps.len() < 3 {
+    while crash_offsets.len() < 3 {
         attempts += 1;
         assert!(attempts < 20, "no snapshot was installed");
         let before = read_journal(dirs[2].path())?.len();
@@ -161,34 +161,37 @@ async fn recovers_from_power_failure_during_snapshot_install() -> TestResult {
         }
         let three = start(&network, 3, dirs[2].path()).await?;
         // The node may need a message from the leader before it detects that its log is outdated.
-        let until = Instant::now() + Duration::from_secs(3);
-        while steps.len() < 3 && Instant::now() < until {
+        let deadline = Instant::now() + Duration::from_secs(3);
+        while crash_offsets.len() < 3 && Instant::now() < deadline {
             three.consensus.wait_until_caught_up().await?;
-            steps = commits(&read_journal(dirs[2].path())?, before);
+            crash_offsets = commit_offsets(&read_journal(dirs[2].path())?, before);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         stop(&network, 3, three).await?;
-        whole = read_journal(dirs[2].path())?;
-        steps = commits(&whole, before);
+        full_journal = read_journal(dirs[2].path())?;
+        crash_offsets = commit_offsets(&full_journal, before);
     }
     drop(metadata);
     for (id, node) in [(2, two), (1, one)] {
         stop(&network, id, node).await?;
     }
-    let other = read_journal(dirs[1].path())?;
+    let peer_journal = read_journal(dirs[1].path())?;
 
-    let mut stopped = vec![];
-    for (step, end) in steps.iter().enumerate() {
-        let dirs = [copy(dirs[1].path(), &other)?, copy(dirs[2].path(), &whole[..*end])?];
+    let mut failures = vec![];
+    for (step, end) in crash_offsets.iter().enumerate() {
+        let dirs = [
+            copy_with_journal(dirs[1].path(), &peer_journal)?,
+            copy_with_journal(dirs[2].path(), &full_journal[..*end])?,
+        ];
         // Node 1 stays down, so that no majority is possible without node 3.
         let three = start(&network, 3, dirs[1].path()).await?;
         let two = start(&network, 2, dirs[0].path()).await?;
         if let Err(error) = check_recovered(&three, 3).await {
-            stopped.push(format!("after {step} of {} commits: {error}", steps.len() - 1));
+            failures.push(format!("after {step} of {} commits: {error}", crash_offsets.len() - 1));
         }
         stop(&network, 3, three).await?;
         stop(&network, 2, two).await?;
     }
-    assert!(stopped.is_empty(), "{}", stopped.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }

@@ -15,9 +15,9 @@ use tokio::time::sleep;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn single_node_persists_values() -> TestResult {
-    let mut cluster = Cluster::of(1).await?;
+    let mut cluster = Cluster::with_nodes(1).await?;
     assert_eq!(cluster.node(1).cluster(), Some(CLUSTER));
-    let metadata = cluster.coordinate(1).await?;
+    let metadata = cluster.make_coordinator(1).await?;
     assert_eq!(get(&metadata, "first").await?.as_deref(), Some("value"));
 
     let branch = begin(&metadata).await?;
@@ -37,7 +37,7 @@ async fn single_node_persists_values() -> TestResult {
     drop((branch, metadata));
     cluster.kill(1).await?;
     cluster.start(1).await?;
-    let metadata = cluster.coordinate(1).await?;
+    let metadata = cluster.make_coordinator(1).await?;
     let branch = begin(&metadata).await?;
     let all = meta(&branch).list(b"")?;
     let all: Vec<(&[u8], &[u8])> = all.iter().map(|(key, value)| (&key[..], &value[..])).collect();
@@ -47,19 +47,19 @@ async fn single_node_persists_values() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_survive_leader_failure() -> TestResult {
-    let mut cluster = Cluster::of(3).await?;
+    let mut cluster = Cluster::with_nodes(3).await?;
     let leader = cluster.leader().await?;
     let members = cluster.node(leader).members();
     let roles: Vec<_> = members.iter().map(|m| (m.node.0, m.voter, m.is_leader)).collect();
     assert_eq!(roles, [1, 2, 3].map(|node| (node, true, node == leader)));
     let others: Vec<u16> = [1, 2, 3].into_iter().filter(|node| *node != leader).collect();
-    let metadata = cluster.coordinate(others[0]).await?;
-    let writing = (0..50).map(|n| {
+    let metadata = cluster.make_coordinator(others[0]).await?;
+    let writes = (0..50).map(|n| {
         let metadata = metadata.clone();
         tokio::spawn(async move { put(&metadata, &format!("before/{n}"), "x").await })
     });
-    for written in writing.collect::<Vec<_>>() {
-        written.await??;
+    for write in writes.collect::<Vec<_>>() {
+        write.await??;
     }
     // This value exceeds the normal size limit of an append request.
     put(&metadata, "large", &"x".repeat(2 << 20)).await?;
@@ -71,7 +71,7 @@ async fn three_nodes_survive_leader_failure() -> TestResult {
         put(&metadata, &format!("after/{n}"), "x").await?;
     }
     // A new coordinator sees all acknowledged writes.
-    let next = cluster.coordinate(others[1]).await?;
+    let next = cluster.make_coordinator(others[1]).await?;
     let branch = begin(&next).await?;
     assert_eq!((meta(&branch).list(b"before/")?.len(), meta(&branch).list(b"after/")?.len()), (50, 20));
     assert_eq!(put(&metadata, "late", "x").await.map_err(|e| e.kind()), Err(ErrorKind::CoordinatorChanged));
@@ -81,20 +81,20 @@ async fn three_nodes_survive_leader_failure() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partitioned_coordinator_gets_commit_outcome_after_healing() -> TestResult {
-    let cluster = Cluster::of(3).await?;
-    let old = cluster.coordinate(1).await?;
+    let cluster = Cluster::with_nodes(3).await?;
+    let old = cluster.make_coordinator(1).await?;
     put(&old, "a", "1").await?;
     cluster.isolate(1);
-    let waiting = tokio::spawn({
+    let pending_write = tokio::spawn({
         let old = old.clone();
         async move { put(&old, "a", "2").await }
     });
-    let new = cluster.coordinate(2).await?;
+    let new = cluster.make_coordinator(2).await?;
     assert_eq!(get(&new, "a").await?.as_deref(), Some("1"));
     put(&new, "a", "3").await?;
-    assert!(!waiting.is_finished(), "the outcome cannot be known during the partition");
+    assert!(!pending_write.is_finished(), "the outcome cannot be known during the partition");
     cluster.network.heal();
-    assert_eq!(waiting.await?.map_err(|e| e.kind()), Err(ErrorKind::CoordinatorChanged));
+    assert_eq!(pending_write.await?.map_err(|e| e.kind()), Err(ErrorKind::CoordinatorChanged));
     assert_eq!(begin(&old).await.map(|_| ()).map_err(|e| e.kind()), Err(ErrorKind::CoordinatorChanged));
     assert_eq!(get(&new, "a").await?.as_deref(), Some("3"));
     Ok(())
@@ -103,14 +103,14 @@ async fn partitioned_coordinator_gets_commit_outcome_after_healing() -> TestResu
 /// The coordinator writes while its link to the leader is repeatedly cut at arbitrary times.
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_responses_do_not_duplicate_or_drop_writes() -> TestResult {
-    let cluster = Cluster::of(3).await?;
+    let cluster = Cluster::with_nodes(3).await?;
     let leader = cluster.leader().await?;
-    let me = if leader == 1 { 2 } else { 1 };
-    let metadata = cluster.coordinate(me).await?;
+    let coordinator = if leader == 1 { 2 } else { 1 };
+    let metadata = cluster.make_coordinator(coordinator).await?;
     let network = cluster.network.clone();
-    let cutting = tokio::spawn(async move {
+    let link_cutter = tokio::spawn(async move {
         for after in (1..=30).cycle() {
-            let (from, to) = if after % 2 == 0 { (me, leader) } else { (leader, me) };
+            let (from, to) = if after % 2 == 0 { (coordinator, leader) } else { (leader, coordinator) };
             sleep(Duration::from_millis(5 * after)).await;
             network.cut(&address(from), &address(to));
             sleep(Duration::from_millis(5)).await;
@@ -123,15 +123,15 @@ async fn lost_responses_do_not_duplicate_or_drop_writes() -> TestResult {
         assert_eq!(last, n.checked_sub(1).map(|last| last.to_string()));
         put(&metadata, "last", &n.to_string()).await?;
     }
-    cutting.abort();
+    link_cutter.abort();
     cluster.network.heal();
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_nodes_recover_from_their_stores() -> TestResult {
-    let mut cluster = Cluster::of(3).await?;
-    let metadata = cluster.coordinate(1).await?;
+    let mut cluster = Cluster::with_nodes(3).await?;
+    let metadata = cluster.make_coordinator(1).await?;
     for n in 0..2 * SNAPSHOT_INTERVAL {
         put(&metadata, &format!("n/{n}"), "x").await?;
     }
@@ -142,15 +142,15 @@ async fn all_nodes_recover_from_their_stores() -> TestResult {
     for node in 1..=3 {
         assert_eq!(cluster.start(node).await?.cluster(), Some(CLUSTER));
     }
-    let metadata = cluster.coordinate(2).await?;
+    let metadata = cluster.make_coordinator(2).await?;
     assert_eq!(meta(&begin(&metadata).await?).list(b"n/")?.len() as u64, 2 * SNAPSHOT_INTERVAL);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn late_joiner_receives_a_snapshot() -> TestResult {
-    let mut cluster = Cluster::of(1).await?;
-    let metadata = cluster.coordinate(1).await?;
+    let mut cluster = Cluster::with_nodes(1).await?;
+    let metadata = cluster.make_coordinator(1).await?;
     // This makes the snapshot span several chunks.
     let large = "x".repeat(5 << 20);
     put(&metadata, "large", &large).await?;
@@ -158,7 +158,7 @@ async fn late_joiner_receives_a_snapshot() -> TestResult {
         put(&metadata, "last", &n.to_string()).await?;
     }
     cluster.start(2).await?.join(&[address(1)]).await?;
-    let metadata = cluster.coordinate(2).await?;
+    let metadata = cluster.make_coordinator(2).await?;
     assert_eq!(get(&metadata, "large").await?.map(|value| value.len()), Some(large.len()));
     assert_eq!(get(&metadata, "last").await?, Some((4 * SNAPSHOT_INTERVAL - 1).to_string()));
     Ok(())
@@ -166,7 +166,7 @@ async fn late_joiner_receives_a_snapshot() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_can_be_removed_and_rejoin_with_empty_disk() -> TestResult {
-    let mut cluster = Cluster::of(3).await?;
+    let mut cluster = Cluster::with_nodes(3).await?;
     let ids = |cluster: &Cluster| cluster.node(1).members().iter().map(|m| m.node.0).collect::<Vec<_>>();
     cluster.node(2).remove(NodeId(3)).await?;
     eventually("there are two members", || ids(&cluster) == [1, 2]).await?;
@@ -185,34 +185,34 @@ async fn members_can_be_removed_and_rejoin_with_empty_disk() -> TestResult {
     cluster.kill(2).await?;
     cluster.wipe(2);
     cluster.start(2).await?.join(&[address(3), address(1)]).await?;
-    let metadata = cluster.coordinate(2).await?;
+    let metadata = cluster.make_coordinator(2).await?;
     assert_eq!(get(&metadata, "first").await?.as_deref(), Some("value"));
 
     // The ID of a live node cannot be reused.
     let duplicate = cluster.start_duplicate(3).await?;
-    let refused = duplicate.join(&[address(1)]).await;
-    assert_eq!(refused.map_err(|e| e.kind()), Err(ErrorKind::DuplicateObject));
+    let result = duplicate.join(&[address(1)]).await;
+    assert_eq!(result.map_err(|e| e.kind()), Err(ErrorKind::DuplicateObject));
 
     // The leader can be removed too.
     let leader = cluster.leader().await?;
-    let rest: Vec<u16> = [1, 2, 3].into_iter().filter(|node| *node != leader).collect();
-    cluster.node(rest[0]).remove(NodeId(leader)).await?;
+    let remaining_nodes: Vec<u16> = [1, 2, 3].into_iter().filter(|node| *node != leader).collect();
+    cluster.node(remaining_nodes[0]).remove(NodeId(leader)).await?;
     eventually("there are two members", || {
-        cluster.node(rest[1]).members().iter().map(|m| m.node.0).eq(rest.iter().copied())
+        cluster.node(remaining_nodes[1]).members().iter().map(|m| m.node.0).eq(remaining_nodes.iter().copied())
     })
     .await?;
     eventually("the old leader detects its removal", || *cluster.node(leader).is_removed().borrow()).await?;
-    put(&cluster.coordinate(rest[1]).await?, "a", "1").await?;
-    assert!(rest.iter().all(|node| !*cluster.node(*node).is_removed().borrow()));
+    put(&cluster.make_coordinator(remaining_nodes[1]).await?, "a", "1").await?;
+    assert!(remaining_nodes.iter().all(|node| !*cluster.node(*node).is_removed().borrow()));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_moves_to_another_address() -> TestResult {
-    let mut cluster = Cluster::of(2).await?;
+async fn member_can_move_to_another_address() -> TestResult {
+    let mut cluster = Cluster::with_nodes(2).await?;
     cluster.kill(2).await?;
-    cluster.restart_elsewhere(2).await?.join(&[address(1)]).await?;
-    let metadata = cluster.coordinate(1).await?;
+    cluster.restart_at_new_address(2).await?.join(&[address(1)]).await?;
+    let metadata = cluster.make_coordinator(1).await?;
     put(&metadata, "a", "1").await?;
     let members = cluster.node(1).members();
     assert_eq!(
@@ -224,17 +224,17 @@ async fn a_member_moves_to_another_address() -> TestResult {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn spare_node_joins_when_invited() -> TestResult {
-    let mut cluster = Cluster::of(2).await?;
+    let mut cluster = Cluster::with_nodes(2).await?;
     let spare = cluster.start(3).await?;
     let error_kind = |invited: Result<NodeId, Error>| invited.map_err(|error| error.kind());
     // A node that is not waiting for an invitation rejects it.
     assert_eq!(error_kind(cluster.node(2).invite(&address(3)).await), Err(ErrorKind::NotInPrerequisiteState));
     assert_eq!(error_kind(cluster.node(2).invite(&address(1)).await), Err(ErrorKind::DuplicateObject));
     assert_eq!(error_kind(cluster.node(2).invite("nobody:1").await), Err(ErrorKind::SiteUnavailable));
-    let invited = spare.invited();
-    let joining = tokio::spawn(async move { spare.join(&invited.await).await });
+    let invited = spare.wait_for_invitation();
+    let join_task = tokio::spawn(async move { spare.join(&invited.await).await });
     assert_eq!(cluster.node(2).invite(&address(3)).await?, NodeId(3));
-    assert_eq!(joining.await??, CLUSTER);
+    assert_eq!(join_task.await??, CLUSTER);
     assert!(cluster.node(2).members().iter().all(|member| member.voter));
     Ok(())
 }
@@ -251,20 +251,20 @@ impl RpcHandler for ForeignClusterHandler {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_cluster_rejects_addresses_of_another_cluster() -> TestResult {
-    let cluster = Cluster::of(2).await?;
-    let elsewhere = "elsewhere:1".to_owned();
+    let cluster = Cluster::with_nodes(2).await?;
+    let foreign_address = "elsewhere:1".to_owned();
     cluster
         .network
-        .listen(&elsewhere, RpcHandlers::default().with(Service::Consensus, Arc::new(ForeignClusterHandler)));
-    let nobody = "nobody:1".to_owned();
+        .listen(&foreign_address, RpcHandlers::default().with(Service::Consensus, Arc::new(ForeignClusterHandler)));
+    let unreachable = "nobody:1".to_owned();
     for (addresses, expected) in [
         (vec![], None),
-        (vec![nobody.clone(), address(1)], None),
-        (vec![elsewhere.clone(), address(2)], None),
-        (vec![nobody, elsewhere, address(1)], Some(ErrorKind::InvalidAuthorization)),
+        (vec![unreachable.clone(), address(1)], None),
+        (vec![foreign_address.clone(), address(2)], None),
+        (vec![unreachable, foreign_address, address(1)], Some(ErrorKind::InvalidAuthorization)),
     ] {
-        let checked = check_cluster(&*cluster.network.transport(NodeId(1), &address(1)), &address(1), &addresses).await;
-        assert_eq!(checked.err().map(|error| error.kind()), expected, "{addresses:?}");
+        let result = check_cluster(&*cluster.network.transport(NodeId(1), &address(1)), &address(1), &addresses).await;
+        assert_eq!(result.err().map(|error| error.kind()), expected, "{addresses:?}");
     }
     Ok(())
 }
@@ -272,21 +272,21 @@ async fn check_cluster_rejects_addresses_of_another_cluster() -> TestResult {
 /// Every node can commit metadata in an epoch until the node is fenced.
 #[tokio::test(flavor = "multi_thread")]
 async fn fenced_node_cannot_commit() -> TestResult {
-    let cluster = Cluster::of(3).await?;
-    let metadata = cluster.coordinate(1).await?;
+    let cluster = Cluster::with_nodes(3).await?;
+    let metadata = cluster.make_coordinator(1).await?;
     put(&metadata, "a", "1").await?;
     let epoch = cluster.node(1).register().borrow().ok_or("there is no coordinator")?.epoch;
-    let run = Consensus::generate_run_id();
-    let other = cluster.node(2).metadata_site(epoch, run);
+    let writer_id = Consensus::generate_incarnation_id();
+    let other = cluster.node(2).metadata_site(epoch, writer_id);
     put(&other, "a", "2").await?;
     cluster.node(1).wait_until_caught_up().await?;
     assert_eq!(get(&metadata, "a").await?.as_deref(), Some("2"));
-    cluster.node(1).fence(epoch, run).await?;
-    let refused = put(&other, "a", "3").await.map_err(|error| error.kind());
-    assert_eq!(refused, Err(ErrorKind::CoordinatorChanged));
+    cluster.node(1).fence(epoch, writer_id).await?;
+    let result = put(&other, "a", "3").await.map_err(|error| error.kind());
+    assert_eq!(result, Err(ErrorKind::CoordinatorChanged));
     put(&metadata, "b", "1").await?;
-    put(&cluster.node(3).metadata_site(epoch, Consensus::generate_run_id()), "b", "2").await?;
-    put(&cluster.node(2).metadata_site(epoch, Consensus::generate_run_id()), "c", "1").await?;
+    put(&cluster.node(3).metadata_site(epoch, Consensus::generate_incarnation_id()), "b", "2").await?;
+    put(&cluster.node(2).metadata_site(epoch, Consensus::generate_incarnation_id()), "c", "1").await?;
     assert_eq!(get(&metadata, "a").await?.as_deref(), Some("2"));
     Ok(())
 }

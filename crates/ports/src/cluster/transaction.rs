@@ -36,7 +36,7 @@ pub struct FragmentRef {
     /// The table.
     pub table: Arc<Table>,
     /// Position in `table.fragments`.
-    pub at: usize,
+    pub position: usize,
 }
 
 /// A transaction. Several tasks may call it concurrently for the partitions of one query, but statements run one at a
@@ -101,7 +101,7 @@ pub trait Transaction: Send + Sync {
     ///
     /// # Errors
     /// As above.
-    async fn get_single_row(&self, fragment: &FragmentRef, key: &[Value], wanted: &[usize]) -> Result<Option<Row>>;
+    async fn get_single_row(&self, fragment: &FragmentRef, key: &[Value], projection: &[usize]) -> Result<Option<Row>>;
 
     /// Scans one fragment on the replica chosen by the table's `read_balance`. Returns the chosen site and the rows.
     ///
@@ -216,7 +216,7 @@ pub trait Transaction: Send + Sync {
 
     /// Takes the rows written to a broker-backed topic. They do not count as [writes](Transaction::has_writes), and the
     /// caller must send them before committing.
-    fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)>;
+    fn take_broker_rows(&self) -> Option<(Arc<Table>, Vec<Row>)>;
 
     /// Commits.
     ///

@@ -99,9 +99,9 @@ pub enum RowChange {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PlacementCheck {
     /// All rows belong to the fragment.
-    All,
+    AllPlaced,
     /// Some rows do not belong to the fragment.
-    AllBut(Misplaced),
+    SomeMisplaced(Misplaced),
     /// The participant cannot evaluate the bounds as Atoll does, so the caller must check each row.
     Unknown,
 }
@@ -114,7 +114,7 @@ pub struct Misplaced {
     /// The key of one of them.
     pub key: Vec<Value>,
     /// That row's fragmentation key values.
-    pub place: Vec<Value>,
+    pub fragmentation_key: Vec<Value>,
 }
 
 /// A difference between a replica's physical schema and the table definition.
@@ -150,13 +150,13 @@ pub trait Branch: Send + Sync {
     ///
     /// # Errors
     /// `DataCorrupted`, `Io` or `SiteUnavailable`. This also applies to all methods below.
-    async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>>;
+    async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>>;
 
     /// Scans rows in the branch's view and returns batches of the requested columns.
     ///
     /// # Errors
     /// As above.
-    fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream>;
+    fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream>;
 
     /// Executes a query in the branch's view and returns batches of its output columns.
     ///
@@ -172,7 +172,13 @@ pub trait Branch: Send + Sync {
     ///
     /// # Errors
     /// `LockTimeout`, `Deadlock`, `SerializationFailure`.
-    async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>>;
+    async fn lock(
+        &self,
+        replica: &Replica,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>>;
 
     /// Locks `values` in a unique index (`None` for the primary key) and returns the latest matching row, either
     /// committed or the branch's own.
@@ -185,7 +191,7 @@ pub trait Branch: Send + Sync {
     /// As `lock`.
     async fn find_unique(
         &self,
-        at: &Replica,
+        replica: &Replica,
         index: Option<IndexId>,
         values: &[Value],
         mode: LockMode,
@@ -197,15 +203,18 @@ pub trait Branch: Send + Sync {
     /// # Errors
     /// `UniqueViolation`, with the constraint name and PostgreSQL's DETAIL. `OutOfMemory` if the transaction exceeds
     /// its size limit.
-    async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()>;
+    async fn apply(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()>;
 
     /// Like [`Branch::apply`], for a request to a leaderless table that must take effect only once.
     ///
     /// # Errors
     /// As `apply`, or a `UniqueViolation` of [`REQUEST_CONSTRAINT`](atoll_model::leaderless::REQUEST_CONSTRAINT) if
     /// another transaction has executed the request.
-    async fn apply_once(&self, at: &Replica, _changes: Vec<RowChange>, _request: &str) -> Result<()> {
-        Err(Error::unsupported(format!("request IDs are not supported by this replica of table \"{}\"", at.table.name)))
+    async fn apply_once(&self, replica: &Replica, _changes: Vec<RowChange>, _request: &str) -> Result<()> {
+        Err(Error::unsupported(format!(
+            "request IDs are not supported by this replica of table \"{}\"",
+            replica.table.name
+        )))
     }
 
     /// Updates the row with `key` in one request instead of [`Branch::lock`] followed by [`Branch::apply`]. Returns
@@ -217,16 +226,19 @@ pub trait Branch: Send + Sync {
     /// # Errors
     /// As `lock` and `apply`, or any error from evaluating the expressions. `NotSupported` unless
     /// [`Site::supports_update_row`](super::Site::supports_update_row) is true.
-    async fn update_row(&self, at: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
+    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
         let _ = (key, set);
-        Err(Error::unsupported(format!("updating table \"{}\" in a single request is not supported", at.table.name)))
+        Err(Error::unsupported(format!(
+            "updating table \"{}\" in a single request is not supported",
+            replica.table.name
+        )))
     }
 
     /// Builds a new index from the existing rows.
     ///
     /// # Errors
     /// `UniqueViolation`.
-    async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()>;
+    async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()>;
 
     /// Creates or alters the replica's storage to match the table definition. The change is rolled back with the
     /// branch.
@@ -238,14 +250,14 @@ pub trait Branch: Send + Sync {
     /// - `NotSupported`, with the reason, if the engine cannot store such a table.
     /// - `DatatypeMismatch` if an adopted table does not match the definition.
     /// - `DuplicateTable` if the storage for a new replica already contains rows.
-    async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()>;
+    async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()>;
 
     /// Makes the participant search a replica for rows that do not belong to its fragment.
     ///
     /// # Errors
     /// As [`Branch::get`].
-    async fn misplaced(&self, at: &Replica) -> Result<PlacementCheck> {
-        let _ = at;
+    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
+        let _ = replica;
         Ok(PlacementCheck::Unknown)
     }
 
@@ -254,10 +266,10 @@ pub trait Branch: Send + Sync {
     ///
     /// # Errors
     /// As [`Branch::get`].
-    async fn digest(&self, at: &Replica, range: &KeyRange) -> Result<Digest> {
-        match self.native_digest(at, range).await? {
+    async fn digest(&self, replica: &Replica, range: &KeyRange) -> Result<Digest> {
+        match self.native_digest(replica, range).await? {
             Some(digest) => Ok(digest),
-            None => digest::of_scan(at, self.scan(at, digest::whole_rows(at, range))?).await,
+            None => digest::of_scan(replica, self.scan(replica, digest::whole_rows(replica, range))?).await,
         }
     }
 
@@ -265,8 +277,8 @@ pub trait Branch: Send + Sync {
     ///
     /// # Errors
     /// As [`Branch::get`].
-    async fn native_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        let _ = (at, range);
+    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        let _ = (replica, range);
         Ok(None)
     }
 
@@ -275,8 +287,8 @@ pub trait Branch: Send + Sync {
     ///
     /// # Errors
     /// As [`Branch::get`].
-    async fn version(&self, at: &Replica) -> Result<Option<u64>> {
-        let _ = at;
+    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
+        let _ = replica;
         Ok(None)
     }
 
@@ -284,8 +296,8 @@ pub trait Branch: Send + Sync {
     ///
     /// # Errors
     /// As [`Branch::get`].
-    async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
-        let _ = at;
+    async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
+        let _ = replica;
         Ok(vec![])
     }
 
@@ -294,10 +306,10 @@ pub trait Branch: Send + Sync {
     ///
     /// # Errors
     /// `NotSupported` if the engine does not support adoption, or as [`Branch::apply`].
-    async fn clear(&self, at: &Replica) -> Result<()> {
+    async fn clear(&self, replica: &Replica) -> Result<()> {
         Err(Error::unsupported(format!(
             "TRUNCATE of an adopted replica of table \"{}\" is not supported",
-            at.table.name
+            replica.table.name
         )))
     }
 

@@ -116,7 +116,7 @@ pub enum Effect {
         /// The decision record.
         decision: Decision,
         /// The participant whose branch commits in the same durable write.
-        with: Option<ParticipantId>,
+        last_agent: Option<ParticipantId>,
     },
     /// Check whether the decision is recorded. Responses: `LogQueried`, or `LogLost` if the check fails.
     ///
@@ -172,7 +172,7 @@ enum Phase {
     Logging,
     Querying(Attempt),
     Applying,
-    Aborting { cause: Error, until: Time },
+    Aborting { cause: Error, abort_deadline: Time },
     SingleWriter,
     Done,
 }
@@ -262,7 +262,7 @@ impl Commit {
             Input::Logged => self.on_logged(now, &mut out),
             Input::LogRejected(error) => self.on_log_rejected(now, error, &mut out),
             Input::LogLost => self.on_log_lost(now, &mut out),
-            Input::LogQueried(found) => match (&self.phase, found) {
+            Input::LogQueried(is_recorded) => match (&self.phase, is_recorded) {
                 (Phase::Querying(_), true) => self.on_logged(now, &mut out),
                 (Phase::Querying(_), false) => self.abort(now, text::not_recorded(), &mut out),
                 _ => {}
@@ -284,7 +284,7 @@ impl Commit {
             Phase::Done => return None,
             Phase::Voting | Phase::Entering { .. } | Phase::Logging | Phase::SingleWriter => None,
             Phase::Querying(attempt) => Some(attempt.wake_at()),
-            Phase::Aborting { until, .. } => Some(*until),
+            Phase::Aborting { abort_deadline, .. } => Some(*abort_deadline),
             Phase::Applying => self.branches.values().filter_map(Branch::wake_at).min(),
         };
         response.into_iter().chain(attempt).min()
@@ -330,27 +330,27 @@ impl Commit {
                 self.phase = Phase::SingleWriter;
                 out.push(Effect::CommitOnePhase(p));
             }
-            Plan::LastAgent(..) => self.enter(false, out),
-            Plan::TwoPhase => self.log(out),
+            Plan::LastAgent(..) => self.request_admission(false, out),
+            Plan::TwoPhase => self.log_decision(out),
         }
     }
 
-    fn enter(&mut self, logged: bool, out: &mut Vec<Effect>) {
+    fn request_admission(&mut self, logged: bool, out: &mut Vec<Effect>) {
         self.phase = Phase::Entering { logged };
         out.push(Effect::Enter(self.branches.keys().copied().collect()));
     }
 
     fn on_admitted(&mut self, now: Time, out: &mut Vec<Effect>) {
         match self.phase {
-            Phase::Entering { logged: false } => self.log(out),
-            Phase::Entering { logged: true } => self.apply(now, out),
+            Phase::Entering { logged: false } => self.log_decision(out),
+            Phase::Entering { logged: true } => self.commit_prepared_branches(now, out),
             _ => {}
         }
     }
 
-    fn log(&mut self, out: &mut Vec<Effect>) {
+    fn log_decision(&mut self, out: &mut Vec<Effect>) {
         self.phase = Phase::Logging;
-        out.push(Effect::Log { decision: self.decision(), with: self.decider() });
+        out.push(Effect::Log { decision: self.decision(), last_agent: self.decider() });
     }
 
     fn on_logged(&mut self, now: Time, out: &mut Vec<Effect>) {
@@ -361,9 +361,9 @@ impl Commit {
             Some(decider) => {
                 self.branches.insert(decider, Branch::Finished);
                 out.push(Effect::Applied(decider));
-                self.apply(now, out);
+                self.commit_prepared_branches(now, out);
             }
-            None => self.enter(true, out),
+            None => self.request_admission(true, out),
         }
     }
 
@@ -387,7 +387,7 @@ impl Commit {
         }
     }
 
-    fn apply(&mut self, now: Time, out: &mut Vec<Effect>) {
+    fn commit_prepared_branches(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.phase = Phase::Applying;
         for (p, branch) in &mut self.branches {
             if *branch == Branch::Prepared {
@@ -475,7 +475,7 @@ impl Commit {
         if now >= self.deadline {
             self.respond(Err(cause.clone()), out);
         }
-        self.phase = Phase::Aborting { cause, until: now + self.options.timeout };
+        self.phase = Phase::Aborting { cause, abort_deadline: now + self.options.timeout };
         self.finish_abort(out);
     }
 
@@ -547,12 +547,12 @@ impl Commit {
                     self.respond_with_pending(out);
                 }
             }
-            Phase::Aborting { cause, until } => {
-                let (cause, over) = (cause.clone(), now >= *until);
+            Phase::Aborting { cause, abort_deadline } => {
+                let (cause, abort_timed_out) = (cause.clone(), now >= *abort_deadline);
                 if timed_out {
                     self.respond(Err(cause), out);
                 }
-                if over {
+                if abort_timed_out {
                     self.give_up_aborting(out);
                 }
             }

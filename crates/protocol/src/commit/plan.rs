@@ -60,23 +60,23 @@ pub(super) enum Plan {
 impl Plan {
     pub(super) fn of(participants: &[Participant]) -> Result<Plan, CannotPrepare> {
         let writers = || participants.iter().filter(|p| p.access == BranchAccess::Wrote);
-        if let Some(only) = writers().next()
+        if let Some(sole_writer) = writers().next()
             && writers().count() == 1
         {
-            return Ok(Plan::OnePhase(only.id));
+            return Ok(Plan::OnePhase(sole_writer.id));
         }
-        let unable: Vec<&Participant> = writers().filter(|p| !p.can_prepare).collect();
-        match unable.as_slice() {
+        let unpreparable: Vec<&Participant> = writers().filter(|p| !p.can_prepare).collect();
+        match unpreparable.as_slice() {
             [] => Ok(match writers().find(|p| p.decision_storage == DecisionStorage::Log) {
                 // This saves the participant's prepare and a separate write for the decision.
-                Some(holder) => Plan::LastAgent(holder.id, DecisionStorage::Log),
+                Some(log_owner) => Plan::LastAgent(log_owner.id, DecisionStorage::Log),
                 None if writers().next().is_none() => Plan::ReadOnly,
                 None => Plan::TwoPhase,
             }),
-            [last] if last.decision_storage != DecisionStorage::Unsupported => {
-                Ok(Plan::LastAgent(last.id, last.decision_storage))
+            [last_agent] if last_agent.decision_storage != DecisionStorage::Unsupported => {
+                Ok(Plan::LastAgent(last_agent.id, last_agent.decision_storage))
             }
-            _ => Err(CannotPrepare(unable.iter().map(|p| p.id).collect())),
+            _ => Err(CannotPrepare(unpreparable.iter().map(|p| p.id).collect())),
         }
     }
 }
@@ -92,32 +92,36 @@ mod tests {
     #[test]
     fn chooses_plan_from_writers_and_their_capabilities() {
         let reader = participant(1, BranchAccess::Read, false, DecisionStorage::Unsupported);
-        let stock = |id| participant(id, BranchAccess::Wrote, true, DecisionStorage::Unsupported);
-        let bare = |id| participant(id, BranchAccess::Wrote, false, DecisionStorage::Unsupported);
+        let preparable = |id| participant(id, BranchAccess::Wrote, true, DecisionStorage::Unsupported);
+        let unpreparable = |id| participant(id, BranchAccess::Wrote, false, DecisionStorage::Unsupported);
         let log = |prepares| participant(8, BranchAccess::Wrote, prepares, DecisionStorage::Log);
         let ledger = |id, prepares| participant(id, BranchAccess::Wrote, prepares, DecisionStorage::Ledger);
-        let last = |id, records| Ok(Plan::LastAgent(ParticipantId(id), records));
+        let last = |id, decision_storage| Ok(Plan::LastAgent(ParticipantId(id), decision_storage));
         let rejected = |ids: &[u32]| Err(CannotPrepare(ids.iter().copied().map(ParticipantId).collect()));
 
         assert_eq!(Plan::of(&[]), Ok(Plan::ReadOnly));
         assert_eq!(Plan::of(&[reader]), Ok(Plan::ReadOnly));
-        assert_eq!(Plan::of(&[reader, bare(2)]), Ok(Plan::OnePhase(ParticipantId(2))), "one writer need not prepare");
-        assert_eq!(Plan::of(&[stock(2), stock(3)]), Ok(Plan::TwoPhase));
         assert_eq!(
-            Plan::of(&[stock(2), ledger(3, true)]),
+            Plan::of(&[reader, unpreparable(2)]),
+            Ok(Plan::OnePhase(ParticipantId(2))),
+            "one writer need not prepare"
+        );
+        assert_eq!(Plan::of(&[preparable(2), preparable(3)]), Ok(Plan::TwoPhase));
+        assert_eq!(
+            Plan::of(&[preparable(2), ledger(3, true)]),
             Ok(Plan::TwoPhase),
             "a ledger is used only if its participant cannot prepare"
         );
-        assert_eq!(Plan::of(&[stock(2), log(true)]), last(8, DecisionStorage::Log));
-        assert_eq!(Plan::of(&[stock(2), log(false)]), last(8, DecisionStorage::Log));
-        assert_eq!(Plan::of(&[stock(2), ledger(3, false)]), last(3, DecisionStorage::Ledger));
+        assert_eq!(Plan::of(&[preparable(2), log(true)]), last(8, DecisionStorage::Log));
+        assert_eq!(Plan::of(&[preparable(2), log(false)]), last(8, DecisionStorage::Log));
+        assert_eq!(Plan::of(&[preparable(2), ledger(3, false)]), last(3, DecisionStorage::Ledger));
         assert_eq!(Plan::of(&[log(true), ledger(3, false)]), last(3, DecisionStorage::Ledger));
         assert_eq!(
-            Plan::of(&[stock(2), bare(3)]),
+            Plan::of(&[preparable(2), unpreparable(3)]),
             rejected(&[3]),
             "without a record, the outcome of its commit could not be determined"
         );
-        assert_eq!(Plan::of(&[stock(2), ledger(3, false), ledger(4, false)]), rejected(&[3, 4]));
+        assert_eq!(Plan::of(&[preparable(2), ledger(3, false), ledger(4, false)]), rejected(&[3, 4]));
         assert_eq!(Plan::of(&[log(false), ledger(3, false)]), rejected(&[8, 3]));
     }
 }

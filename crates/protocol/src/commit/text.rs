@@ -52,9 +52,9 @@ impl fmt::Display for Effect {
             Effect::Prepare(p) => write!(f, "prepare {p}"),
             Effect::CommitOnePhase(p) => write!(f, "commit {p} in one phase"),
             Effect::Enter(participants) => write!(f, "enter at {}", list(participants)),
-            Effect::Log { decision, with } => {
+            Effect::Log { decision, last_agent } => {
                 write!(f, "log commit of {}", list(&decision.prepared))?;
-                with.map_or(Ok(()), |p| write!(f, " with the branch at {p}"))?;
+                last_agent.map_or(Ok(()), |p| write!(f, " with the branch at {p}"))?;
                 decision.ledger.map_or(Ok(()), |p| write!(f, ", in the ledger of {p}"))
             }
             Effect::QueryLog(_) => write!(f, "query log"),

@@ -79,12 +79,12 @@ impl Register {
     /// Returns true if this holder took over after the lease of `last` expired, rather than by a handover or by a
     /// restart of the same node.
     fn took_over_after_expiry(&self, last: Option<Register>) -> bool {
-        let follows = match last {
+        let is_next_epoch = match last {
             None => self.epoch == 1,
             Some(last) => self.epoch == last.epoch + 1 && self.holder.node != last.holder.node,
         };
         // After a renewal, `proposed_by` no longer shows which node started the epoch.
-        follows && self.renewal == 0 && self.proposed_by == self.holder
+        is_next_epoch && self.renewal == 0 && self.proposed_by == self.holder
     }
 
     fn is_later_than(&self, other: &Register) -> bool {
@@ -135,12 +135,12 @@ impl Skew {
     ///
     /// # Errors
     /// Fails if the value exceeds [`Skew::MAX_PPM`].
-    pub fn new(millionths: u32) -> Result<Skew, SkewTooLarge> {
-        if millionths <= Self::MAX_PPM { Ok(Skew(millionths)) } else { Err(SkewTooLarge(millionths)) }
+    pub fn new(ppm: u32) -> Result<Skew, SkewTooLarge> {
+        if ppm <= Self::MAX_PPM { Ok(Skew(ppm)) } else { Err(SkewTooLarge(ppm)) }
     }
 
     /// Returns the skew in parts per million.
-    pub fn millionths(self) -> u32 {
+    pub fn ppm(self) -> u32 {
         self.0
     }
 }
@@ -227,14 +227,14 @@ pub struct Holder {
     me: Incarnation,
     register: Option<Register>,
     /// The latest time at which the current register value can have reached this node.
-    applied: Time,
+    applied_at: Time,
     /// The expiry of this node's lease.
     lease: Option<Time>,
     /// The end of the grace period, during which nodes authorized by earlier holders may still act.
-    grace: Time,
+    grace_until: Time,
     /// The epoch in which this node's lease expired or its work was interrupted. The node never resumes that epoch,
     /// because work authorized in it may still be in flight.
-    lapsed: Option<u64>,
+    abandoned_epoch: Option<u64>,
     renew_at: Time,
     pending: Option<PendingProposal>,
     handover: HandoverState,
@@ -256,7 +256,7 @@ enum HandoverState {
     None,
     CatchingUp {
         successor: Incarnation,
-        by: Time,
+        deadline: Time,
     },
     /// This node has stopped acting as the holder and will not resume in this epoch.
     Transferring {
@@ -280,10 +280,10 @@ impl Holder {
             options,
             me,
             register,
-            applied: now,
+            applied_at: now,
             lease: None,
-            grace: if register.is_some() { now + options.takeover_wait() } else { now },
-            lapsed: None,
+            grace_until: if register.is_some() { now + options.takeover_wait() } else { now },
+            abandoned_epoch: None,
             renew_at: now,
             pending: None,
             handover: HandoverState::None,
@@ -295,24 +295,24 @@ impl Holder {
     /// Processes one input and returns the resulting effects.
     pub fn step(&mut self, now: Time, input: Input) -> Vec<Effect> {
         let mut out = vec![];
-        self.expire(now, &mut out);
+        self.stop_if_lease_expired(now, &mut out);
         match input {
             Input::Tick => {}
             Input::Applied(register) => self.on_applied(now, Duration::ZERO, register, &mut out),
             Input::AppliedLate(register, age) => self.on_applied(now, age, register, &mut out),
             Input::Nominated { request_id, nominee, candidacy_delay } => {
-                self.nominated(now, request_id, nominee, candidacy_delay);
+                self.on_nominated(now, request_id, nominee, candidacy_delay);
             }
             Input::HandOver(successor) => {
                 if self.held_epoch(now).is_some() && successor != self.me && self.handover == HandoverState::None {
-                    self.handover = HandoverState::CatchingUp { successor, by: now + self.options.handover };
+                    self.handover = HandoverState::CatchingUp { successor, deadline: now + self.options.handover };
                     out.push(Effect::CatchUp(successor));
                 }
             }
-            Input::CaughtUp(successor) => self.caught_up(now, successor, &mut out),
+            Input::CaughtUp(successor) => self.on_caught_up(now, successor, &mut out),
             Input::Interrupted(epoch) => {
                 if self.held_epoch(now) == Some(epoch) {
-                    self.lapse(&mut out);
+                    self.abandon_epoch(&mut out);
                     self.renew_at = now;
                 }
             }
@@ -324,7 +324,7 @@ impl Holder {
     /// Returns the epoch if this node currently holds a valid lease. Call this before each action as the holder.
     pub fn held_epoch(&self, now: Time) -> Option<u64> {
         let register = self.register.filter(|register| register.holder == self.me)?;
-        self.lease.filter(|until| now < *until).map(|_| register.epoch)
+        self.lease.filter(|expiry| now < *expiry).map(|_| register.epoch)
     }
 
     /// Returns the time at which the lease expires unless it is renewed.
@@ -336,8 +336,8 @@ impl Holder {
     ///
     /// There is no grace period if the previous lease expired before another node took over. There is one after a
     /// handover, a restart in a new epoch, or a restart of the holder's node.
-    pub fn grace(&self) -> Time {
-        self.grace
+    pub fn grace_until(&self) -> Time {
+        self.grace_until
     }
 
     /// Returns the last register value that this node applied.
@@ -348,7 +348,7 @@ impl Holder {
     /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
         let handover = match self.handover {
-            HandoverState::CatchingUp { by, .. } => Some(by),
+            HandoverState::CatchingUp { deadline, .. } => Some(deadline),
             HandoverState::None | HandoverState::Transferring { .. } => None,
         };
         let next = match &self.pending {
@@ -367,11 +367,11 @@ impl Holder {
     /// arrives.
     pub fn vacant_at(&self) -> Time {
         match &self.register {
-            Some(Register { holder, .. }) if holder.node != self.me.node || holder.run >= self.me.run => {
-                self.applied + self.options.takeover_wait()
+            Some(Register { holder, .. }) if holder.node != self.me.node || holder.number >= self.me.number => {
+                self.applied_at + self.options.takeover_wait()
             }
             // There has been no holder, or the holder was an earlier incarnation of this node.
-            _ => self.applied,
+            _ => self.applied_at,
         }
     }
 
@@ -379,17 +379,17 @@ impl Holder {
         if self.register.is_some_and(|current| !register.is_later_than(&current)) {
             return;
         }
-        let own = self.pending.take().filter(|pending| pending.proposal.value == register);
-        let before = self.register.replace(register);
-        self.applied = now.before(age);
+        let own_proposal = self.pending.take().filter(|pending| pending.proposal.value == register);
+        let previous = self.register.replace(register);
+        self.applied_at = now.before(age);
         self.vacancy = Vacancy::default();
-        let same_epoch = before.is_some_and(|before| before.epoch == register.epoch);
+        let same_epoch = previous.is_some_and(|previous| previous.epoch == register.epoch);
         if !same_epoch {
-            self.stop(before, out);
+            self.stop(previous, out);
             self.handover = HandoverState::None;
             let grace_period =
-                if register.took_over_after_expiry(before) { Duration::ZERO } else { self.options.takeover_wait() };
-            self.grace = self.applied + grace_period;
+                if register.took_over_after_expiry(previous) { Duration::ZERO } else { self.options.takeover_wait() };
+            self.grace_until = self.applied_at + grace_period;
         }
         if register.holder != self.me {
             return;
@@ -398,17 +398,17 @@ impl Holder {
             return self.propose_handover(now, successor, out);
         }
         self.renew_at = now;
-        let Some(own) = own.filter(|_| self.lapsed != Some(register.epoch)) else { return };
-        let until = own.first_sent_at + self.options.lease;
-        if now < until {
-            self.renew_at = own.first_sent_at + self.options.lease / 3;
-            if self.lease.replace(until).is_none() {
+        let Some(own_proposal) = own_proposal.filter(|_| self.abandoned_epoch != Some(register.epoch)) else { return };
+        let expiry = own_proposal.first_sent_at + self.options.lease;
+        if now < expiry {
+            self.renew_at = own_proposal.first_sent_at + self.options.lease / 3;
+            if self.lease.replace(expiry).is_none() {
                 out.push(Effect::Begin { epoch: register.epoch });
             }
         }
     }
 
-    fn nominated(&mut self, now: Time, request_id: u64, nominee: Option<NodeId>, candidacy_delay: Option<Duration>) {
+    fn on_nominated(&mut self, now: Time, request_id: u64, nominee: Option<NodeId>, candidacy_delay: Option<Duration>) {
         // Ignore a late response: the vacancy was filled or a newer request was sent.
         if self.vacancy.nominate_at.is_none() || request_id != self.nomination_requests {
             return;
@@ -420,8 +420,8 @@ impl Holder {
         self.vacancy.propose_at = candidacy_delay.map(|after| now + after);
     }
 
-    fn caught_up(&mut self, now: Time, successor: Incarnation, out: &mut Vec<Effect>) {
-        if matches!(self.handover, HandoverState::CatchingUp { successor: awaited, .. } if awaited == successor) {
+    fn on_caught_up(&mut self, now: Time, successor: Incarnation, out: &mut Vec<Effect>) {
+        if matches!(self.handover, HandoverState::CatchingUp { successor: expected, .. } if expected == successor) {
             self.stop(self.register, out);
             self.handover = HandoverState::Transferring { successor };
             self.propose_handover(now, successor, out);
@@ -448,20 +448,20 @@ impl Holder {
     }
 
     /// Stops acting as the holder if the lease has expired. Runs before any input is processed.
-    fn expire(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if self.lease.is_some_and(|until| until <= now) {
-            self.lapse(out);
+    fn stop_if_lease_expired(&mut self, now: Time, out: &mut Vec<Effect>) {
+        if self.lease.is_some_and(|expiry| expiry <= now) {
+            self.abandon_epoch(out);
         }
     }
 
-    fn lapse(&mut self, out: &mut Vec<Effect>) {
-        self.lapsed = self.register.map(|register| register.epoch);
+    fn abandon_epoch(&mut self, out: &mut Vec<Effect>) {
+        self.abandoned_epoch = self.register.map(|register| register.epoch);
         self.stop(self.register, out);
     }
 
     fn tick(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if let HandoverState::CatchingUp { successor, by } = self.handover
-            && by <= now
+        if let HandoverState::CatchingUp { successor, deadline } = self.handover
+            && deadline <= now
         {
             self.handover = HandoverState::None;
             out.push(Effect::HandOverFailed(successor));
@@ -473,7 +473,7 @@ impl Holder {
             }
         } else if let Some(register) = self.register.filter(|register| register.holder == self.me) {
             if self.renew_at <= now {
-                let (epoch, renewal) = match self.lapsed == Some(register.epoch) {
+                let (epoch, renewal) = match self.abandoned_epoch == Some(register.epoch) {
                     true => (register.epoch + 1, 0),
                     false => (register.epoch, register.renewal + 1),
                 };
@@ -485,10 +485,12 @@ impl Holder {
     }
 
     fn fill_vacancy(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if self.vacancy.propose_at.is_some_and(|stand| stand <= now) {
+        if self.vacancy.propose_at.is_some_and(|propose_at| propose_at <= now) {
             let epoch = self.register.map_or(1, |register| register.epoch + 1);
             self.propose(now, Register { epoch, holder: self.me, renewal: 0, proposed_by: self.me }, out);
-        } else if self.vacancy.propose_at.is_none() && self.vacancy.nominate_at.is_none_or(|nominate| nominate <= now) {
+        } else if self.vacancy.propose_at.is_none()
+            && self.vacancy.nominate_at.is_none_or(|nominate_at| nominate_at <= now)
+        {
             // The previous nominee did not take over in time.
             let nominee = self.vacancy.nominee.take();
             self.vacancy.skipped.extend(nominee.filter(|nominee| *nominee != self.me.node));
@@ -506,17 +508,17 @@ mod tests {
     /// A wait measured on the fastest allowed clock ends after a lease measured on the slowest allowed clock.
     #[test]
     fn takeover_wait_exceeds_lease_for_every_accepted_skew() {
-        for millionths in [0, 100, 10_000, 200_000, Skew::MAX_PPM] {
-            let options = Options { skew: Skew(millionths), ..Options::default() };
+        for ppm in [0, 100, 10_000, 200_000, Skew::MAX_PPM] {
+            let options = Options { skew: Skew(ppm), ..Options::default() };
             let (wait, lease) = (options.takeover_wait().as_secs_f64(), options.lease.as_secs_f64());
-            let skew = f64::from(millionths) / 1e6;
-            assert!(wait / (1.0 + skew) > lease / (1.0 - skew), "{millionths}");
+            let skew = f64::from(ppm) / 1e6;
+            assert!(wait / (1.0 + skew) > lease / (1.0 - skew), "{ppm}");
         }
     }
 
     #[test]
     fn rejects_excessive_skew() {
-        assert_eq!(Skew::new(Skew::MAX_PPM).map(Skew::millionths), Ok(500_000));
+        assert_eq!(Skew::new(Skew::MAX_PPM).map(Skew::ppm), Ok(500_000));
         assert_eq!(Skew::new(500_001), Err(SkewTooLarge(500_001)));
     }
 }

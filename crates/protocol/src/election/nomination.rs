@@ -9,7 +9,7 @@
 //! For a quorum of q, the predicted delay is the later of two times: when the (q−1)-th fastest other node has received,
 //! applied and acknowledged an entry, and when the candidate has applied it. The apply time grows with load as in a
 //! queue: apply / (1 − load). The expected cost of crashes is added. The crash rate is crashes / (uptime + 1 h) and
-//! each crash blocks commits for [`OUTAGE`], so a commit at a random time waits rate · outage² / 2 on average. The
+//! each crash blocks commits for [`CRASH_OUTAGE`], so a commit at a random time waits rate · outage² / 2 on average. The
 //! model uses means only, so it ranks candidates but does not forecast latency.
 //!
 //! Invariant: the nominee is alive and has the latest log position among the live nodes. No node is nominated unless a
@@ -36,7 +36,7 @@ pub enum Policy {
 }
 
 /// The assumed time for which a crash of the holder blocks commits.
-pub const OUTAGE: Duration = Duration::from_secs(3);
+pub const CRASH_OUTAGE: Duration = Duration::from_secs(3);
 
 /// Cap on a node's load, in thousandths of its capacity. At full load, the queueing delay would be infinite.
 const MAX_LOAD: u16 = 950;
@@ -66,7 +66,8 @@ pub struct Candidate {
     /// The node's round-trip times to other nodes.
     pub round_trips: BTreeMap<NodeId, Duration>,
     /// The time to apply one change durably when the node is idle.
-    pub apply: Duration,
+    #[serde(rename = "apply")]
+    pub apply_time: Duration,
     /// The node's load, in thousandths of its capacity.
     pub load: u16,
 }
@@ -75,8 +76,17 @@ impl Candidate {
     /// Builds a candidate from the failure detector's view of a node and the node's position in the log that needs a
     /// leader.
     pub fn of(view: View, position: Position) -> Candidate {
-        let View { node, state, uptime, told, crashes, round_trips, .. } = view;
-        Candidate { node, state, position, uptime, crashes, round_trips, apply: told.apply, load: told.load }
+        let View { node, state, uptime, stats, crashes, round_trips, .. } = view;
+        Candidate {
+            node,
+            state,
+            position,
+            uptime,
+            crashes,
+            round_trips,
+            apply_time: stats.apply_time,
+            load: stats.load,
+        }
     }
 }
 
@@ -94,7 +104,7 @@ pub struct NominationRequest<'a> {
     /// The number of nodes that must store an entry to commit it.
     pub quorum: usize,
     /// For `raft`: a random seed that differs for each call and each node.
-    pub random: u64,
+    pub random_seed: u64,
     /// For `raft`: the range of timeouts.
     pub timeouts: (Duration, Duration),
     /// For `seer`: the percentage by which another node must be better than the current holder.
@@ -119,16 +129,19 @@ pub enum Outcome {
     /// This node is the best eligible candidate.
     Nominated(NodeId),
     /// The current holder keeps the role.
-    Stays(NodeId),
+    #[serde(rename = "stays")]
+    IncumbentRetained(NodeId),
     /// Fewer nodes than a quorum are alive.
-    TooFew {
+    #[serde(rename = "too_few")]
+    NoQuorum {
         /// The number of live nodes.
         alive: usize,
         /// The number of live nodes required.
         quorum: usize,
     },
     /// No eligible candidate is left.
-    Nobody,
+    #[serde(rename = "nobody")]
+    NoEligibleCandidate,
 }
 
 /// A candidate and its score.
@@ -163,7 +176,8 @@ pub enum Score {
         latest: Position,
     },
     /// The node was already nominated and did not take over.
-    PassedOver,
+    #[serde(rename = "passed_over")]
+    Excluded,
 }
 
 impl Nomination {
@@ -176,7 +190,7 @@ impl Nomination {
             .collect();
         let alive = request.live_candidates().count();
         let outcome = if alive < request.quorum {
-            Outcome::TooFew { alive, quorum: request.quorum }
+            Outcome::NoQuorum { alive, quorum: request.quorum }
         } else {
             request.choose(&candidates)
         };
@@ -186,8 +200,8 @@ impl Nomination {
     /// Returns the node that should be the holder, if any.
     pub fn nominee(&self) -> Option<NodeId> {
         match self.outcome {
-            Outcome::Nominated(node) | Outcome::Stays(node) => Some(node),
-            Outcome::TooFew { .. } | Outcome::Nobody => None,
+            Outcome::Nominated(node) | Outcome::IncumbentRetained(node) => Some(node),
+            Outcome::NoQuorum { .. } | Outcome::NoEligibleCandidate => None,
         }
     }
 
@@ -195,16 +209,17 @@ impl Nomination {
     /// eligible node does so after its own random timeout.
     pub fn candidacy_delay(&self, me: NodeId) -> Option<Duration> {
         match (self.policy, self.outcome) {
-            (_, Outcome::TooFew { .. } | Outcome::Nobody) => None,
+            (_, Outcome::NoQuorum { .. } | Outcome::NoEligibleCandidate) => None,
             (Policy::Raft, Outcome::Nominated(_)) => {
                 self.candidates.iter().find_map(|candidate| match candidate.score {
                     Score::Timeout(timeout) if candidate.node == me => Some(timeout),
                     _ => None,
                 })
             }
-            (Policy::Raft | Policy::Bully | Policy::Seer, Outcome::Nominated(node) | Outcome::Stays(node)) => {
-                (node == me).then_some(Duration::ZERO)
-            }
+            (
+                Policy::Raft | Policy::Bully | Policy::Seer,
+                Outcome::Nominated(node) | Outcome::IncumbentRetained(node),
+            ) => (node == me).then_some(Duration::ZERO),
         }
     }
 }
@@ -216,7 +231,7 @@ impl Score {
             Score::Timeout(timeout) => Some(timeout.as_micros() as i128),
             Score::Id(node) => Some(-i128::from(node.0)),
             Score::Delay { commit, crashes } => Some(commit.saturating_add(*crashes).as_micros() as i128),
-            Score::NotAlive(_) | Score::OutOfDate { .. } | Score::PassedOver => None,
+            Score::NotAlive(_) | Score::OutOfDate { .. } | Score::Excluded => None,
         }
     }
 }
@@ -235,7 +250,7 @@ impl NominationRequest<'_> {
             return Score::OutOfDate { latest };
         }
         if self.excluded.contains(&candidate.node) {
-            return Score::PassedOver;
+            return Score::Excluded;
         }
         match self.policy {
             Policy::Raft => Score::Timeout(self.timeout(candidate.node)),
@@ -246,21 +261,21 @@ impl NominationRequest<'_> {
 
     fn choose(&self, candidates: &[ScoredCandidate]) -> Outcome {
         let ranked = candidates.iter().filter_map(|scored| Some((scored.score.rank()?, scored.node)));
-        let Some((best, node)) = ranked.clone().min() else { return Outcome::Nobody };
+        let Some((best, node)) = ranked.clone().min() else { return Outcome::NoEligibleCandidate };
         let incumbent = self.incumbent.and_then(|incumbent| ranked.clone().find(|(_, node)| *node == incumbent));
         let Some((rank, incumbent)) = incumbent else { return Outcome::Nominated(node) };
-        let stays = match self.policy {
+        let keeps_role = match self.policy {
             Policy::Raft => true,
             Policy::Bully => incumbent == node,
             Policy::Seer => rank * 100 <= best * (100 + i128::from(self.margin)),
         };
-        if stays { Outcome::Stays(incumbent) } else { Outcome::Nominated(node) }
+        if keeps_role { Outcome::IncumbentRetained(incumbent) } else { Outcome::Nominated(node) }
     }
 
     fn timeout(&self, node: NodeId) -> Duration {
         let (min, max) = self.timeouts;
         let range = max.saturating_sub(min).as_micros().max(1);
-        let offset = u128::from(mix(self.random ^ mix(u64::from(node.0)))) % range;
+        let offset = u128::from(mix(self.random_seed ^ mix(u64::from(node.0)))) % range;
         min + Duration::from_micros(offset as u64)
     }
 
@@ -280,21 +295,21 @@ impl NominationRequest<'_> {
     /// any candidate.
     fn round_trip(&self, a: &Candidate, b: &Candidate) -> Duration {
         let measured = a.round_trips.get(&b.node).or_else(|| b.round_trips.get(&a.node));
-        let all = || self.candidates.iter().flat_map(|candidate| candidate.round_trips.values());
-        measured.copied().unwrap_or_else(|| all().max().copied().unwrap_or_default())
+        let all_round_trips = || self.candidates.iter().flat_map(|candidate| candidate.round_trips.values());
+        measured.copied().unwrap_or_else(|| all_round_trips().max().copied().unwrap_or_default())
     }
 }
 
 /// Returns the apply time adjusted for load. The inputs are self-reported and unbounded, so the arithmetic must not
 /// panic.
 fn apply_time_under_load(candidate: &Candidate) -> Duration {
-    candidate.apply.saturating_mul(1000) / u32::from(1000 - candidate.load.min(MAX_LOAD))
+    candidate.apply_time.saturating_mul(1000) / u32::from(1000 - candidate.load.min(MAX_LOAD))
 }
 
 fn crash_delay(candidate: &Candidate) -> Duration {
     let seconds = candidate.uptime.as_secs_f64() + 3600.0;
-    let waits = OUTAGE.as_secs_f64().powi(2) / 2.0;
-    Duration::from_micros((f64::from(candidate.crashes) / seconds * waits * 1e6) as u64)
+    let wait_per_crash = CRASH_OUTAGE.as_secs_f64().powi(2) / 2.0;
+    Duration::from_micros((f64::from(candidate.crashes) / seconds * wait_per_crash * 1e6) as u64)
 }
 
 /// Mixes bits with the SplitMix64 finalizer, so that every output bit depends on every input bit.

@@ -28,7 +28,7 @@ impl fmt::Display for Score {
             Score::Delay { commit, crashes } => write!(f, "commits after {commit:?}, crashes add {crashes:?}"),
             Score::NotAlive(state) => write!(f, "is {state}"),
             Score::OutOfDate { latest } => write!(f, "is out of date: the latest log position is {latest}"),
-            Score::PassedOver => f.write_str("was nominated but did not take over"),
+            Score::Excluded => f.write_str("was nominated but did not take over"),
         }
     }
 }
@@ -37,9 +37,9 @@ impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Outcome::Nominated(node) => write!(f, "{node} is nominated"),
-            Outcome::Stays(node) => write!(f, "{node} keeps the role"),
-            Outcome::TooFew { alive, quorum } => write!(f, "no quorum: {alive} alive, {quorum} needed"),
-            Outcome::Nobody => f.write_str("no eligible candidate"),
+            Outcome::IncumbentRetained(node) => write!(f, "{node} keeps the role"),
+            Outcome::NoQuorum { alive, quorum } => write!(f, "no quorum: {alive} alive, {quorum} needed"),
+            Outcome::NoEligibleCandidate => f.write_str("no eligible candidate"),
         }
     }
 }
@@ -57,9 +57,9 @@ impl fmt::Display for Register {
     /// it is not the holder.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Register { epoch, holder, renewal, proposed_by } = self;
-        write!(f, "epoch {epoch}.{renewal} of {}-{}", holder.node, holder.run)?;
+        write!(f, "epoch {epoch}.{renewal} of {}-{}", holder.node, holder.number)?;
         if holder != proposed_by {
-            write!(f, " by {}-{}", proposed_by.node, proposed_by.run)?;
+            write!(f, " by {}-{}", proposed_by.node, proposed_by.number)?;
         }
         Ok(())
     }
@@ -87,8 +87,8 @@ impl fmt::Display for Effect {
                 let excluded: Vec<String> = excluded.iter().map(ToString::to_string).collect();
                 write!(f, "request {request_id}: nominate without {}", excluded.join(", "))
             }
-            Effect::CatchUp(run) => write!(f, "catch up {}-{}", run.node, run.run),
-            Effect::HandOverFailed(run) => write!(f, "{}-{} did not catch up", run.node, run.run),
+            Effect::CatchUp(successor) => write!(f, "catch up {}-{}", successor.node, successor.number),
+            Effect::HandOverFailed(successor) => write!(f, "{}-{} did not catch up", successor.node, successor.number),
         }
     }
 }

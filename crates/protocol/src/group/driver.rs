@@ -139,7 +139,7 @@ impl Progress {
         }
     }
 
-    fn rebuild(&mut self) {
+    fn start_rebuild(&mut self) {
         *self = Progress { stage: Stage::Rebuilding, diverged: self.diverged, ..Progress::default() };
     }
 }
@@ -176,21 +176,30 @@ pub struct Driver {
     expired: Index,
     is_terminated: bool,
     /// The member whose log is adopted even without a quorum.
-    survivor: Option<SiteId>,
+    recovery_source: Option<SiteId>,
 }
 
 impl Driver {
     /// Creates a driver that starts with the `stored` configuration and changes to the `target` one.
-    pub fn new(epoch: Epoch, stored: QuorumConfig, wanted: QuorumConfig) -> Driver {
-        let members = stored.members.union(&wanted.members).map(|member| (*member, Progress::default())).collect();
-        let change = (wanted != stored).then_some(ConfigChange { next: wanted, joint_from: None });
-        Driver { epoch, config: stored, change, members, log: None, expired: 0, is_terminated: false, survivor: None }
+    pub fn new(epoch: Epoch, stored: QuorumConfig, target: QuorumConfig) -> Driver {
+        let members = stored.members.union(&target.members).map(|member| (*member, Progress::default())).collect();
+        let change = (target != stored).then_some(ConfigChange { next: target, joint_from: None });
+        Driver {
+            epoch,
+            config: stored,
+            change,
+            members,
+            log: None,
+            expired: 0,
+            is_terminated: false,
+            recovery_source: None,
+        }
     }
 
     /// Lets the driver adopt a log as soon as `survivor` is sealed as a voter, without a quorum. This can lose
     /// committed batches. The caller must report every other member as blank until it is rebuilt.
     pub fn recover_from(&mut self, survivor: SiteId) {
-        self.survivor = Some(survivor);
+        self.recovery_source = Some(survivor);
     }
 
     /// Returns the driver's epoch.
@@ -251,8 +260,8 @@ impl Driver {
 
     /// Returns a member from which the batch can be read.
     pub fn source(&self, index: Index) -> Option<SiteId> {
-        let has = |progress: &Progress| progress.follows() && progress.may_have(index);
-        self.members.iter().find(|(_, progress)| has(progress)).map(|(member, _)| *member)
+        let has_batch = |progress: &Progress| progress.follows() && progress.may_have(index);
+        self.members.iter().find(|(_, progress)| has_batch(progress)).map(|(member, _)| *member)
     }
 
     /// Returns the next request for a member, if any.
@@ -261,7 +270,7 @@ impl Driver {
         match (&progress.stage, &self.log) {
             (Stage::Unsealed | Stage::Failed, _) => Some(Request::Seal),
             (_, None) => None,
-            _ if self.is_stranded(progress) => None,
+            _ if self.needs_unavailable_batches(progress) => None,
             (Stage::Rebuilding, Some(log)) => Some(Request::Rebuild(log.history.clone())),
             (Stage::Sealed(member_log), Some(log)) => {
                 Some(Request::Align { keep: log.common_prefix_end(member_log)?, history: log.history.clone() })
@@ -278,9 +287,9 @@ impl Driver {
             (progress.matched < log.last).then_some(Request::Append { first: progress.matched + 1, last: log.last });
         let trimmable = self.trimmable_index().min(progress.checkpoint).min(progress.matched);
         // Trim periodically even if the member always has batches to append.
-        let is_due =
+        let trim_is_due =
             trimmable > progress.trimmed && (append.is_none() || trimmable - progress.trimmed >= Self::TRIM_THRESHOLD);
-        if is_due { Some(Request::Trim(trimmable)) } else { append }
+        if trim_is_due { Some(Request::Trim(trimmable)) } else { append }
     }
 
     /// Number of trimmable batches at which trimming takes priority over appending.
@@ -292,7 +301,7 @@ impl Driver {
         match (request, response) {
             (_, MemberResponse::Fenced) => self.is_terminated = true,
             (Request::Seal, MemberResponse::Sealed(member_log)) => {
-                (progress.role, progress.trimmed, progress.matched) = (member_log.standing, member_log.trimmed, 0);
+                (progress.role, progress.trimmed, progress.matched) = (member_log.role, member_log.trimmed, 0);
                 progress.checkpoint = progress.checkpoint.min(member_log.last).max(member_log.trimmed);
                 progress.stage = Stage::Sealed(member_log);
             }
@@ -365,7 +374,7 @@ impl Driver {
     }
 
     /// Returns true if the configuration change is waiting for a batch to be [proposed](Driver::propose).
-    pub fn wants_batch(&self) -> bool {
+    pub fn needs_batch(&self) -> bool {
         self.change.as_ref().and_then(|change| change.joint_from).is_some_and(|from| self.last() < from)
     }
 
@@ -390,17 +399,17 @@ impl Driver {
         {
             change.joint_from = Some(last + 1);
         }
-        let reached =
+        let quorum_index =
             self.quorum_index(|progress| if progress.role == MemberRole::Voter { progress.matched } else { 0 });
-        if let Some(log) = self.log.as_mut().filter(|_| reached >= first_in_epoch) {
-            log.committed = log.committed.max(reached);
+        if let Some(log) = self.log.as_mut().filter(|_| quorum_index >= first_in_epoch) {
+            log.committed = log.committed.max(quorum_index);
         }
         // Decide one member at a time, because each rebuild leaves fewer voters.
         while let Some(member) = self.members.keys().copied().find(|member| self.should_rebuild(*member)) {
-            self.members.entry(member).and_modify(Progress::rebuild);
+            self.members.entry(member).and_modify(Progress::start_rebuild);
         }
-        let is_lost = self.members.get(&adopted_from).is_some_and(|progress| !progress.is_sealed_voter());
-        self.is_terminated |= self.committed() == 0 && is_lost && self.can_seal_without(adopted_from);
+        let source_is_lost = self.members.get(&adopted_from).is_some_and(|progress| !progress.is_sealed_voter());
+        self.is_terminated |= self.committed() == 0 && source_is_lost && self.can_seal_without(adopted_from);
     }
 
     /// Returns true if the joint phase can start. Starting earlier would stall commits, or store a configuration under
@@ -414,7 +423,7 @@ impl Driver {
     }
 
     /// Returns true if the member needs batches that are no longer available.
-    fn is_stranded(&self, progress: &Progress) -> bool {
+    fn needs_unavailable_batches(&self, progress: &Progress) -> bool {
         match (&progress.stage, &self.log) {
             (Stage::Sealed(member_log), Some(log)) => log.common_prefix_end(member_log).is_none(),
             (Stage::Aligned { .. }, _) => {
@@ -430,13 +439,14 @@ impl Driver {
     /// admitted again. With more than t such voters, no driver could ever start again.
     fn should_rebuild(&self, member: SiteId) -> bool {
         let Some(progress) = self.members.get(&member) else { return false };
-        let is_stranded = self.is_stranded(progress);
+        let needs_unavailable_batches = self.needs_unavailable_batches(progress);
         if progress.role != MemberRole::Voter {
-            return is_stranded || (progress.diverged && progress.follows());
+            return needs_unavailable_batches || (progress.diverged && progress.follows());
         }
-        if is_stranded {
+        if needs_unavailable_batches {
             let will_commit = |other: &Progress| {
-                other.stage != Stage::Failed && (other.role != MemberRole::Voter || !self.is_stranded(other))
+                other.stage != Stage::Failed
+                    && (other.role != MemberRole::Voter || !self.needs_unavailable_batches(other))
             };
             let has_donor = self.members.values().any(|other| self.can_commit(other));
             return self.can_seal_without(member) || (has_donor && !self.is_quorum(will_commit));
@@ -451,7 +461,7 @@ impl Driver {
     }
 
     fn can_commit(&self, progress: &Progress) -> bool {
-        progress.votes() && !self.is_stranded(progress)
+        progress.votes() && !self.needs_unavailable_batches(progress)
     }
 
     fn is_sealed_voter(&self, member: SiteId) -> bool {
@@ -466,10 +476,10 @@ impl Driver {
     /// Returns the latest log among a quorum of sealed voters.
     fn adopt(&self) -> Option<AdoptedLog> {
         let sealed = self.config.members.iter().filter_map(|member| match &self.members.get(member)?.stage {
-            Stage::Sealed(log) if log.standing == MemberRole::Voter => Some((*member, log)),
+            Stage::Sealed(log) if log.role == MemberRole::Voter => Some((*member, log)),
             _ => None,
         });
-        let has_survivor = sealed.clone().any(|(member, _)| Some(member) == self.survivor);
+        let has_survivor = sealed.clone().any(|(member, _)| Some(member) == self.recovery_source);
         if !has_survivor && sealed.clone().count() < self.config.seal_quorum() {
             return None;
         }
@@ -488,8 +498,8 @@ impl Driver {
 
     /// Returns the greatest value that a quorum has reached in every active configuration.
     fn quorum_index(&self, value: impl Fn(&Progress) -> Index) -> Index {
-        let of = |member| self.members.get(&member).map_or(0, &value);
-        self.active_configs().map(|config| config.quorum_index(of)).min().unwrap_or(0)
+        let member_value = |member| self.members.get(&member).map_or(0, &value);
+        self.active_configs().map(|config| config.quorum_index(member_value)).min().unwrap_or(0)
     }
 
     /// Returns true if the members that satisfy `predicate` form a commit quorum.
@@ -514,7 +524,7 @@ impl AdoptedLog {
     /// Returns the last index at which a member's log matches this one, or `None` if the member cannot resume from
     /// there.
     fn common_prefix_end(&self, member_log: &MemberLog) -> Option<Index> {
-        let agreement = self.history.common_prefix_end(&member_log.history, member_log.last.min(self.last));
-        agreement.filter(|keep| member_log.standing != MemberRole::Blank && *keep >= member_log.trimmed)
+        let common_end = self.history.common_prefix_end(&member_log.history, member_log.last.min(self.last));
+        common_end.filter(|keep| member_log.role != MemberRole::Blank && *keep >= member_log.trimmed)
     }
 }

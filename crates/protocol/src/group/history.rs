@@ -35,7 +35,8 @@ impl History {
     /// no longer cover such an index.
     pub fn common_prefix_end(&self, other: &History, last: Index) -> Option<Index> {
         let ends = self.0.iter().chain(&other.0).filter_map(|(_, first)| first.checked_sub(1));
-        let agrees = |index: &Index| self.epoch_of(*index).is_some_and(|epoch| other.epoch_of(*index) == Some(epoch));
-        ends.filter(|end| *end < last).chain([last]).filter(agrees).max()
+        let epochs_match =
+            |index: &Index| self.epoch_of(*index).is_some_and(|epoch| other.epoch_of(*index) == Some(epoch));
+        ends.filter(|end| *end < last).chain([last]).filter(epochs_match).max()
     }
 }

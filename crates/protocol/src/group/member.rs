@@ -21,7 +21,7 @@ pub enum MemberRole {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MemberLog {
     /// The member's role.
-    pub standing: MemberRole,
+    pub role: MemberRole,
     /// The epoch history of its batches, which may also cover batches that it has not received yet.
     pub history: History,
     /// The last trimmed batch. The member has the batches after it.

@@ -23,14 +23,14 @@ pub struct GcTracker {
     /// The last checkpoint that became stable.
     stable: Option<StabilityCheckpoint>,
     /// A store timestamp and the replica's clock at that time, used to expire the log.
-    aged: Option<(u64, Clock)>,
+    retention_mark: Option<(u64, Clock)>,
 }
 
 /// The state of the replica at one point in time, tracked until it is causally stable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct StabilityCheckpoint {
     /// The store timestamp.
-    at: u64,
+    timestamp: u64,
     /// An upper bound on the changes that the replica had at that time.
     local_clock: Clock,
     /// The combined clock of the other replicas when all of them first covered `local_clock`.
@@ -40,19 +40,19 @@ struct StabilityCheckpoint {
 impl GcTracker {
     /// Returns what the replica at `site` may garbage-collect, given its state at the store timestamp `timestamp` and
     /// the states of its peers.
-    pub fn step(&mut self, site: SiteId, local: &ReplicaProgress, at: u64, peers: &[PeerReplica]) -> GcBounds {
+    pub fn step(&mut self, site: SiteId, local: &ReplicaProgress, timestamp: u64, peers: &[PeerReplica]) -> GcBounds {
         let replicas = || peers.iter().filter(|peer| peer.status != AllocationStatus::Unallocated);
         let clocks: Vec<Clock> =
             replicas().map(|peer| peer.complete_state().map(|s| s.clock.clone()).unwrap_or_default()).collect();
         let mut log = clocks.iter().fold(local.clock.clone(), |all, clock| all.meet(clock));
         log.join(
             &self
-                .aged
-                .take_if(|(then, _)| *then + LOG_RETENTION_MICROS < at)
+                .retention_mark
+                .take_if(|(marked_at, _)| *marked_at + LOG_RETENTION_MICROS < timestamp)
                 .map(|(_, clock)| clock)
                 .unwrap_or_default(),
         );
-        self.aged.get_or_insert_with(|| (at, local.clock.clone()));
+        self.retention_mark.get_or_insert_with(|| (timestamp, local.clock.clone()));
 
         // An incomplete transfer from a permanently removed site will never complete, so do not wait for it.
         let is_member = |origin: SiteId| origin == site || replicas().any(|peer| peer.site == origin);
@@ -66,9 +66,9 @@ impl GcTracker {
             && self
                 .stable
                 .as_ref()
-                .is_none_or(|stable| stable.local_clock != local_clock || stable.at <= local.merged_at)
+                .is_none_or(|stable| stable.local_clock != local_clock || stable.timestamp <= local.merged_at)
         {
-            self.candidate = Some(StabilityCheckpoint { at, local_clock, peer_clock: None });
+            self.candidate = Some(StabilityCheckpoint { timestamp, local_clock, peer_clock: None });
         }
         let Some(candidate) = &mut self.candidate else { return GcBounds { log, deletions: None } };
         if candidate.peer_clock.is_none() && clocks.iter().all(|clock| clock.covers(&candidate.local_clock)) {
@@ -79,7 +79,7 @@ impl GcTracker {
             candidate.peer_clock.as_ref().is_some_and(|peer_clock| local.clock.covers(peer_clock))
         };
         let Some(stable) = self.candidate.take_if(is_stable) else { return GcBounds { log, deletions: None } };
-        let deletions = Some((stable.at, stable.local_clock.clone()));
+        let deletions = Some((stable.timestamp, stable.local_clock.clone()));
         self.stable = Some(stable);
         GcBounds { log, deletions }
     }
@@ -95,7 +95,7 @@ impl GcTracker {
     pub fn replicated_until(&self) -> Option<u64> {
         match (&self.candidate, &self.stable) {
             (None, Some(_)) => None,
-            (_, stable) => Some(stable.as_ref().map_or(0, |stable| stable.at)),
+            (_, stable) => Some(stable.as_ref().map_or(0, |stable| stable.timestamp)),
         }
     }
 }

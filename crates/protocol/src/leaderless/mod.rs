@@ -6,9 +6,9 @@
 //! peer clock causes only a useless request or delayed garbage collection.
 
 mod acks;
-mod follow;
 mod gc;
+mod sync_action;
 
 pub use acks::Acks;
-pub use follow::{AllocationStatus, PeerReplica, SyncAction, next_sync_action};
 pub use gc::GcTracker;
+pub use sync_action::{AllocationStatus, PeerReplica, SyncAction, next_sync_action};

@@ -20,7 +20,7 @@ const WINDOW: usize = 100;
 #[derive(Clone, Debug)]
 pub(super) struct Arrivals {
     interval: f64,
-    longest: f64,
+    max_gap: f64,
     gaps: VecDeque<f64>,
     /// The mean of `gaps`, updated with each heartbeat.
     mean: f64,
@@ -35,7 +35,7 @@ impl Arrivals {
         let interval = millis(interval);
         let (mean, deviation) = (interval, interval / 4.0);
         let gaps = VecDeque::from([mean - deviation, mean + deviation]);
-        Arrivals { interval, longest: millis(timeout), gaps, mean, deviation, last: None }
+        Arrivals { interval, max_gap: millis(timeout), gaps, mean, deviation, last: None }
     }
 
     /// Records the arrival of a heartbeat.
@@ -44,7 +44,7 @@ impl Arrivals {
             if self.gaps.len() == WINDOW {
                 self.gaps.pop_front();
             }
-            self.gaps.push_back(millis(now.since(last)).clamp(self.interval / 2.0, self.longest));
+            self.gaps.push_back(millis(now.since(last)).clamp(self.interval / 2.0, self.max_gap));
             self.update_estimates();
         }
     }
@@ -56,7 +56,7 @@ impl Arrivals {
 
     /// Returns φ for the given silence.
     pub(super) fn phi(&self, silence: Duration) -> f64 {
-        -tail((millis(silence) - self.mean) / self.deviation).log10()
+        -tail_probability((millis(silence) - self.mean) / self.deviation).log10()
     }
 
     /// Returns the silence that exceeds the mean gap by the given number of standard [`deviations`].
@@ -76,10 +76,10 @@ impl Arrivals {
 pub(super) fn deviations(threshold: f64) -> f64 {
     let probability = 10_f64.powf(-threshold);
     let (mut low, mut high) = (0.0, 40.0);
-    // `tail` is decreasing, so use bisection. 60 iterations exceed the precision of an `f64`.
+    // `tail_probability` is decreasing, so use bisection. 60 iterations exceed the precision of an `f64`.
     for _ in 0..60 {
         let middle = (low + high) / 2.0;
-        if tail(middle) > probability { low = middle } else { high = middle }
+        if tail_probability(middle) > probability { low = middle } else { high = middle }
     }
     high
 }
@@ -87,7 +87,7 @@ pub(super) fn deviations(threshold: f64) -> f64 {
 /// Returns the probability that a standard normal variable exceeds `deviations`, which is erfc(deviations / √2) / 2.
 /// Uses the Chebyshev fit of Press et al. (*Numerical Recipes*, 2nd edition, section 6.2), whose relative error is
 /// below 1.2·10⁻⁷ everywhere. The result is decreasing and never 0.
-fn tail(deviations: f64) -> f64 {
+fn tail_probability(deviations: f64) -> f64 {
     const FIT: [f64; 10] = [
         0.170_872_77,
         -0.822_152_23,
@@ -103,8 +103,8 @@ fn tail(deviations: f64) -> f64 {
     let z = deviations.abs() / std::f64::consts::SQRT_2;
     let t = 1.0 / (1.0 + z / 2.0);
     let fit = FIT.iter().fold(0.0, |sum, coefficient| sum * t + coefficient);
-    let beyond = t * (fit - z * z).exp() / 2.0;
-    if deviations < 0.0 { 1.0 - beyond } else { beyond.max(f64::MIN_POSITIVE) }
+    let upper_tail = t * (fit - z * z).exp() / 2.0;
+    if deviations < 0.0 { 1.0 - upper_tail } else { upper_tail.max(f64::MIN_POSITIVE) }
 }
 
 fn millis(duration: Duration) -> f64 {
@@ -115,7 +115,7 @@ fn millis(duration: Duration) -> f64 {
 mod tests {
     use super::*;
 
-    fn after(gaps: &[u64]) -> Arrivals {
+    fn arrivals_with_gaps(gaps: &[u64]) -> Arrivals {
         let mut arrivals = Arrivals::new(Duration::from_millis(1000), Duration::from_millis(3000));
         let mut now = Time(0);
         arrivals.heartbeat(now);
@@ -135,28 +135,35 @@ mod tests {
         // Φ(-1.2816) = 0.1, Φ(-2.3263) = 0.01, Φ(-3.0902) = 0.001, Φ(-5.6120) = 10^-8
         for (sigma, phi) in [(-1.2816, 0.0458), (0.0, 0.301), (1.2816, 1.0), (2.3263, 2.0), (3.0902, 3.0), (5.612, 8.0)]
         {
-            assert!((-tail(sigma).log10() - phi).abs() < 0.001, "{sigma}: {}", -tail(sigma).log10());
+            assert!(
+                (-tail_probability(sigma).log10() - phi).abs() < 0.001,
+                "{sigma}: {}",
+                -tail_probability(sigma).log10()
+            );
         }
-        let arrivals = after(&[1000; 50]);
+        let arrivals = arrivals_with_gaps(&[1000; 50]);
         let silence = arrivals.overdue_after(deviations(8.0));
         assert!((arrivals.phi(silence) - 8.0).abs() < 0.1, "{}", arrivals.phi(silence));
     }
 
     #[test]
     fn overdue_threshold_adapts_to_the_network() {
-        let regular = after(&[1000; 200]);
+        let regular = arrivals_with_gaps(&[1000; 200]);
         let lossy: Vec<u64> = (0..200).map(|n| if n % 10 == 0 { 2000 } else { 1000 }).collect();
         assert_eq!(overdue_millis(&regular), 1562);
-        assert_eq!(overdue_millis(&after(&lossy)), 2784);
+        assert_eq!(overdue_millis(&arrivals_with_gaps(&lossy)), 2784);
     }
 
     #[test]
     fn bursts_and_outages_have_bounded_effect() {
-        assert!(overdue_millis(&after(&[0; 200])) >= 1000, "a burst shortened the threshold too much");
-        assert!(overdue_millis(&after(&[3_600_000; 1])) < 8000, "an outage lengthened the threshold too much");
-        let mut interrupted = after(&[1000; 200]);
+        assert!(overdue_millis(&arrivals_with_gaps(&[0; 200])) >= 1000, "a burst shortened the threshold too much");
+        assert!(
+            overdue_millis(&arrivals_with_gaps(&[3_600_000; 1])) < 8000,
+            "an outage lengthened the threshold too much"
+        );
+        let mut interrupted = arrivals_with_gaps(&[1000; 200]);
         interrupted.interrupt();
         interrupted.heartbeat(Time(9_000_000));
-        assert_eq!(overdue_millis(&interrupted), overdue_millis(&after(&[1000; 200])));
+        assert_eq!(overdue_millis(&interrupted), overdue_millis(&arrivals_with_gaps(&[1000; 200])));
     }
 }

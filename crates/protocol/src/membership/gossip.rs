@@ -23,8 +23,8 @@ pub(super) fn retransmit_count(nodes: usize) -> u32 {
 /// Selects the records for a message to `to`, which is `None` for a receiver that is not a member yet.
 pub(super) fn select(members: &mut BTreeMap<NodeId, Member>, to: Option<NodeId>) -> Vec<Update> {
     let mut chosen = BTreeSet::new();
-    let accused = to.filter(|to| members.get(to).is_some_and(|member| member.state() != State::Alive));
-    chosen.extend(accused);
+    let receiver_to_refute = to.filter(|to| members.get(to).is_some_and(|member| member.state() != State::Alive));
+    chosen.extend(receiver_to_refute);
 
     let mut changed: Vec<(Reverse<u32>, NodeId)> = members
         .iter()
@@ -64,7 +64,7 @@ mod tests {
     use crate::membership::Options;
     use crate::time::Time;
 
-    fn known(nodes: u16) -> BTreeMap<NodeId, Member> {
+    fn test_members(nodes: u16) -> BTreeMap<NodeId, Member> {
         let member = |n| {
             let record =
                 Record { node: NodeId(n), address: Address(format!("n{n}:1")), claim: Claim::alive(1), crashes: 0 };
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn every_receiver_gets_all_records_despite_constant_changes() {
-        let mut members = known(100);
+        let mut members = test_members(100);
         let mut received: BTreeMap<u16, BTreeSet<NodeId>> = BTreeMap::new();
         for _ in 0..100 / MIN_ROUND_ROBIN_UPDATES + 1 {
             for to in [1, 7, 50] {
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn changes_are_sent_a_bounded_number_of_times() {
-        let mut members = known(60);
+        let mut members = test_members(60);
         let changed: Vec<NodeId> = (21..=60).map(NodeId).collect();
         for node in &changed {
             members.get_mut(node).expect("all 60 nodes are members").retransmits_left = retransmit_count(60);

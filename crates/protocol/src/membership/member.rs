@@ -17,7 +17,7 @@ use std::time::Duration;
 pub(super) struct Member {
     pub(super) record: Record,
     pub(super) uptime: Duration,
-    pub(super) reported: NodeStats,
+    pub(super) stats: NodeStats,
     pub(super) arrivals: Arrivals,
     /// The time of the last direct or indirect sign of life, or of the peer's discovery if there was none.
     pub(super) last_seen: Time,
@@ -53,7 +53,7 @@ impl Member {
         Member {
             record,
             uptime: Duration::ZERO,
-            reported: NodeStats::default(),
+            stats: NodeStats::default(),
             arrivals: Arrivals::new(options.interval(), options.timeout()),
             last_seen: now,
             last_direct_message: None,
@@ -71,7 +71,7 @@ impl Member {
     }
 
     pub(super) fn incarnation(&self) -> Incarnation {
-        Incarnation { node: self.record.node, run: self.record.claim.run }
+        Incarnation { node: self.record.node, number: self.record.claim.incarnation }
     }
 
     /// Records a sign of life, which resets the silence timer and ends probing. A suspicion remains until it is
@@ -91,7 +91,7 @@ impl Member {
     }
 
     /// Returns the time of the next state transition if the peer stays silent.
-    pub(super) fn due(&self, options: &Options) -> Option<Time> {
+    pub(super) fn next_transition_at(&self, options: &Options) -> Option<Time> {
         match (self.state(), self.detection) {
             (State::Alive, DetectionState::Probing { since, .. }) => Some(since + options.probe_timeout()),
             (State::Alive, _) => Some(self.last_seen + options.silence_threshold(&self.arrivals)),
@@ -129,7 +129,7 @@ pub struct View {
     /// The node.
     pub node: NodeId,
     /// The node's incarnation number.
-    pub run: u32,
+    pub incarnation: u32,
     /// The node's listen address.
     pub address: String,
     /// The node's state according to the failure detector.
@@ -137,7 +137,7 @@ pub struct View {
     /// The uptime that the node last reported.
     pub uptime: Duration,
     /// The load statistics that the node last reported.
-    pub told: NodeStats,
+    pub stats: NodeStats,
     /// The number of the node's incarnations that ended without leaving.
     pub crashes: u32,
     /// The smoothed round-trip time from the local node, or `None` for the local node itself.
@@ -145,9 +145,9 @@ pub struct View {
     /// The round-trip times to other nodes that the node reported.
     pub round_trips: BTreeMap<NodeId, Duration>,
     /// The time since the last sign of life.
-    pub silent: Duration,
+    pub silence: Duration,
     /// True if the local node receives messages from the node directly.
-    pub heard: bool,
+    pub is_directly_reachable: bool,
     /// The suspicion level φ: −log10 of the probability of the current silence.
     pub phi: f64,
 }
@@ -157,16 +157,16 @@ impl Member {
         let micros = |n: u32| Duration::from_micros(n.into());
         View {
             node: self.record.node,
-            run: self.record.claim.run,
+            incarnation: self.record.claim.incarnation,
             address: self.record.address.0.clone(),
             state: self.state(),
             uptime: self.uptime,
-            told: self.reported,
+            stats: self.stats,
             crashes: self.record.crashes,
             round_trip: self.round_trip.map(micros),
             round_trips: self.round_trips.iter().map(|(node, n)| (*node, micros(*n))).collect(),
-            silent: now.since(self.last_seen),
-            heard: self.is_directly_reachable(now, options),
+            silence: now.since(self.last_seen),
+            is_directly_reachable: self.is_directly_reachable(now, options),
             phi: self.arrivals.phi(now.since(self.last_seen)),
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 pub const MAX_UPDATES: usize = 16;
 
 /// Maximum length of an address in bytes, which is enough for a DNS name and a port.
-pub const ADDRESS_BYTES: usize = 260;
+pub const MAX_ADDRESS_BYTES: usize = 260;
 
 /// A node's listen address, as `host:port`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -42,13 +42,13 @@ pub enum State {
 pub struct Claim {
     // The derived order compares the fields in this order.
     /// The incarnation number, which the node increments durably at each start.
-    pub run: u32,
+    pub incarnation: u32,
     /// True if this incarnation has left permanently.
     pub left: bool,
     /// The number of claims that this incarnation has refuted. Only the node itself increments it.
     pub refutation: u32,
     /// The liveness that some node observed.
-    pub seen: Liveness,
+    pub liveness: Liveness,
 }
 
 /// The liveness of a node as observed by another node.
@@ -66,13 +66,13 @@ pub enum Liveness {
 
 impl Claim {
     /// Returns a node's initial claim about itself.
-    pub fn alive(run: u32) -> Claim {
-        Claim { run, left: false, refutation: 0, seen: Liveness::Alive }
+    pub fn alive(incarnation: u32) -> Claim {
+        Claim { incarnation, left: false, refutation: 0, liveness: Liveness::Alive }
     }
 
     /// Returns the state that the claim implies.
     pub fn state(&self) -> State {
-        match self.seen {
+        match self.liveness {
             _ if self.left => State::Left,
             Liveness::Alive => State::Alive,
             Liveness::Suspect => State::Suspect,
@@ -81,8 +81,8 @@ impl Claim {
     }
 
     /// Returns this claim with a different observed liveness.
-    pub(super) fn with_liveness(self, seen: Liveness) -> Claim {
-        Claim { seen, ..self }
+    pub(super) fn with_liveness(self, liveness: Liveness) -> Claim {
+        Claim { liveness, ..self }
     }
 }
 
@@ -116,7 +116,7 @@ pub struct NodeStats {
     /// The node's load, in thousandths of its capacity.
     pub load: u16,
     /// The time to apply one change durably.
-    pub apply: Duration,
+    pub apply_time: Duration,
 }
 
 /// The range of message versions that a node supports.
@@ -162,14 +162,14 @@ pub enum Body {
         target: NodeId,
     },
     /// A report that the target of a `Probe` responded.
-    Vouch {
+    ProbeAck {
         /// The node that responded.
         target: NodeId,
         /// The incarnation that responded.
-        run: u32,
+        incarnation: u32,
     },
     /// A rejection of the receiver's message.
-    Refused(RejectReason),
+    Rejected(RejectReason),
 }
 
 /// The content of a ping or an ack.
@@ -178,9 +178,9 @@ pub struct Heartbeat {
     /// The sender's uptime.
     pub uptime: Duration,
     /// The sender's load statistics.
-    pub told: NodeStats,
+    pub stats: NodeStats,
     /// For an indirect probe, the node that requested it.
-    pub asked_by: Option<NodeId>,
+    pub requested_by: Option<NodeId>,
     /// Gossiped records, at most [`MAX_UPDATES`].
     pub gossip: Vec<Update>,
 }
@@ -193,9 +193,9 @@ pub enum RejectReason {
     #[error("cluster ID {remote:016x} does not match {local:016x}: the address belongs to another cluster")]
     Cluster {
         /// The cluster of the rejecting node.
-        ours: u64,
+        local: u64,
         /// The cluster of the rejected node.
-        theirs: u64,
+        remote: u64,
     },
     /// The nodes have incompatible message versions.
     #[error(
@@ -204,9 +204,9 @@ pub enum RejectReason {
     )]
     Version {
         /// The versions of the rejecting node.
-        ours: Versions,
+        local: Versions,
         /// The versions of the rejected node.
-        theirs: Versions,
+        remote: Versions,
     },
     /// Another node has the same ID.
     #[error("node ID {node} is already used by the node at {}: node IDs must be unique", address.0)]
@@ -224,7 +224,7 @@ pub enum RejectReason {
         /// The node.
         node: NodeId,
         /// The later incarnation.
-        run: u32,
+        incarnation: u32,
     },
     /// This incarnation has left or was removed.
     #[error("incarnation {incarnation} of node {node} has left the cluster: restart the node to rejoin")]
@@ -232,13 +232,13 @@ pub enum RejectReason {
         /// The node.
         node: NodeId,
         /// The incarnation that left.
-        run: u32,
+        incarnation: u32,
     },
     /// The cluster has the maximum number of nodes.
     #[error("cluster has reached the maximum number of nodes ({max_nodes}), including nodes that have left")]
     Full {
         /// The maximum number of nodes.
-        most: usize,
+        max_nodes: usize,
     },
     /// The sender's address is too long.
     #[error("address is too long ({bytes} bytes, maximum {MAX_ADDRESS_BYTES})")]
@@ -268,7 +268,7 @@ impl fmt::Display for State {
 impl fmt::Display for Claim {
     /// Writes `alive 3.1`: the state, the incarnation and the refutation count.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}.{}", self.state(), self.run, self.refutation)
+        write!(f, "{} {}.{}", self.state(), self.incarnation, self.refutation)
     }
 }
 
@@ -278,19 +278,19 @@ impl fmt::Display for Message {
             Body::Ping(heartbeat) => write!(f, "ping, {}{heartbeat}", self.from.claim),
             Body::Ack(heartbeat) => write!(f, "ack, {}{heartbeat}", self.from.claim),
             Body::Probe { target } => write!(f, "probe {target}"),
-            Body::Vouch { target, run } => write!(f, "probe ack for {target}, incarnation {run}"),
-            Body::Refused(reason) => write!(f, "rejected: {reason}"),
+            Body::ProbeAck { target, incarnation } => write!(f, "probe ack for {target}, incarnation {incarnation}"),
+            Body::Rejected(reason) => write!(f, "rejected: {reason}"),
         }
     }
 }
 
 impl fmt::Display for Heartbeat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(node) = self.asked_by {
+        if let Some(node) = self.requested_by {
             write!(f, ", for {node}")?;
         }
-        for (at, Update { record, .. }) in self.gossip.iter().enumerate() {
-            let separator = if at == 0 { ": " } else { ", " };
+        for (position, Update { record, .. }) in self.gossip.iter().enumerate() {
+            let separator = if position == 0 { ": " } else { ", " };
             write!(f, "{separator}{} is {}", record.node, record.claim)?;
         }
         Ok(())
@@ -303,8 +303,8 @@ mod tests {
 
     #[test]
     fn claims_are_ordered_by_precedence() {
-        let claim = |run, left, refutation, seen| Claim { run, left, refutation, seen };
-        let rising = [
+        let claim = |incarnation, left, refutation, liveness| Claim { incarnation, left, refutation, liveness };
+        let ascending = [
             claim(1, false, 0, Liveness::Alive),
             claim(1, false, 0, Liveness::Suspect),
             claim(1, false, 0, Liveness::Down),
@@ -314,7 +314,7 @@ mod tests {
             claim(1, true, 9, Liveness::Down),
             claim(2, false, 0, Liveness::Alive),
         ];
-        assert!(rising.is_sorted_by(|a, b| a < b));
+        assert!(ascending.is_sorted_by(|a, b| a < b));
     }
 
     #[test]

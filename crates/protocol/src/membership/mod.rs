@@ -33,8 +33,8 @@ mod timers;
 pub use gossip::MIN_ROUND_ROBIN_UPDATES;
 pub use member::View;
 pub use message::{
-    ADDRESS_BYTES, Address, Body, Claim, Heartbeat, Liveness, MAX_UPDATES, Message, NodeStats, Record, RejectReason,
-    State, Update, Versions,
+    Address, Body, Claim, Heartbeat, Liveness, MAX_ADDRESS_BYTES, MAX_UPDATES, Message, NodeStats, Record,
+    RejectReason, State, Update, Versions,
 };
 pub use options::{InvalidOptions, Options};
 
@@ -140,7 +140,7 @@ impl Membership {
         address: Address,
         crashes: u32,
     ) -> Membership {
-        let claim = Claim::alive(me.run);
+        let claim = Claim::alive(me.number);
         Membership {
             options,
             cluster,
@@ -199,16 +199,16 @@ impl Membership {
         let round_trip = |(node, member): (&NodeId, &Member)| Some((*node, micros(member.round_trip?)));
         View {
             node: self.me.node,
-            run: self.me.claim.run,
+            incarnation: self.me.claim.incarnation,
             address: self.me.address.0.clone(),
             state: self.me.claim.state(),
             uptime: now.since(self.started),
-            told: self.stats,
+            stats: self.stats,
             crashes: self.me.crashes,
             round_trip: None,
             round_trips: self.members.iter().filter_map(round_trip).collect(),
-            silent: Duration::ZERO,
-            heard: true,
+            silence: Duration::ZERO,
+            is_directly_reachable: true,
             phi: 0.0,
         }
     }
@@ -233,14 +233,14 @@ impl Membership {
 
     /// Returns the node with the given address, ignoring nodes that have left.
     pub fn node_at(&self, address: &Address) -> Option<NodeId> {
-        let listens = |member: &&Member| member.record.address == *address && member.state() != State::Left;
-        self.members.values().find(listens).map(|member| member.record.node)
+        let has_address = |member: &&Member| member.record.address == *address && member.state() != State::Left;
+        self.members.values().find(has_address).map(|member| member.record.node)
     }
 
     fn join(&mut self, now: Time, seeds: Vec<Address>, out: &mut Vec<Effect>) {
-        let fresh: Vec<Address> =
-            seeds.into_iter().filter(|seed| *seed != self.me.address && seed.0.len() <= ADDRESS_BYTES).collect();
-        for seed in fresh {
+        let valid_seeds: Vec<Address> =
+            seeds.into_iter().filter(|seed| *seed != self.me.address && seed.0.len() <= MAX_ADDRESS_BYTES).collect();
+        for seed in valid_seeds {
             if self.seeds.len() < MAX_SEEDS && self.seeds.insert(seed.clone()) {
                 self.ping_seed(now, seed, out);
             }
@@ -252,12 +252,12 @@ impl Membership {
             return;
         }
         self.me.claim.left = true;
-        let living = |(_, member): &(&NodeId, &Member)| matches!(member.state(), State::Alive | State::Suspect);
-        let waiting = self.members.iter().filter(living).map(|(node, _)| *node).collect();
+        let is_live = |(_, member): &(&NodeId, &Member)| matches!(member.state(), State::Alive | State::Suspect);
+        let waiting = self.members.iter().filter(is_live).map(|(node, _)| *node).collect();
         self.phase = Phase::Leaving { waiting, announcements_left: LEAVE_ANNOUNCEMENTS, resend_at: now };
     }
 
-    fn end(&mut self, out: &mut Vec<Effect>) {
+    fn terminate(&mut self, out: &mut Vec<Effect>) {
         self.phase = Phase::Terminated;
         out.push(Effect::Terminated);
     }
@@ -271,9 +271,9 @@ impl Membership {
             // A seed address is an alias of this node. This happens when all nodes have the same seed list.
             return;
         }
-        if let Body::Refused(reason) = body {
-            let is_ours = message.cluster == self.cluster;
-            return self.rejected_by(node, address, reason.clone(), is_ours, out);
+        if let Body::Rejected(reason) = body {
+            let is_same_cluster = message.cluster == self.cluster;
+            return self.rejected_by(node, address, reason.clone(), is_same_cluster, out);
         }
         if let Some(reason) = self.rejection_reason(&message) {
             return self.reject(node, address, reason, out);
@@ -288,9 +288,9 @@ impl Membership {
         }
         match body {
             Body::Ping(heartbeat) => {
-                let asked_by = heartbeat.asked_by;
+                let requested_by = heartbeat.requested_by;
                 if let Some(member) = self.members.get_mut(&node)
-                    && asked_by.is_none()
+                    && requested_by.is_none()
                 {
                     member.arrivals.heartbeat(now);
                 }
@@ -298,11 +298,11 @@ impl Membership {
                 if self.phase == Phase::Terminated {
                     return;
                 }
-                let ack = self.heartbeat(now, Some(node), asked_by);
+                let ack = self.heartbeat(now, Some(node), requested_by);
                 self.send(address, Body::Ack(ack), out);
             }
             Body::Ack(heartbeat) => {
-                let asked_by = heartbeat.asked_by;
+                let requested_by = heartbeat.requested_by;
                 // A peer that received the leave announcement echoes it, because gossip always includes the receiver's
                 // record if it is not marked alive. An ack without that record responds to an earlier ping.
                 let acknowledges_leave =
@@ -311,7 +311,7 @@ impl Membership {
                 if self.phase == Phase::Terminated {
                     return;
                 }
-                self.vouch(node, asked_by, out);
+                self.forward_probe_ack(node, requested_by, out);
                 if let Phase::Leaving { waiting, .. } = &mut self.phase
                     && acknowledges_leave
                 {
@@ -319,53 +319,54 @@ impl Membership {
                 }
             }
             Body::Probe { target } => self.ping(now, target, Some(node), out),
-            Body::Vouch { target, run } => {
+            Body::ProbeAck { target, incarnation } => {
                 if let Some(member) = self.members.get_mut(&target)
-                    && member.record.claim.run == run
+                    && member.record.claim.incarnation == incarnation
                 {
                     member.mark_alive(now);
                 }
             }
-            Body::Refused(_) => {}
+            Body::Rejected(_) => {}
         }
     }
 
     fn is_me(&self, from: &Record) -> bool {
-        (from.node, from.claim.run, &from.address) == (self.me.node, self.me.claim.run, &self.me.address)
+        (from.node, from.claim.incarnation, &from.address)
+            == (self.me.node, self.me.claim.incarnation, &self.me.address)
     }
 
     /// Returns true if the record states that this incarnation has left.
     fn is_own_leave_record(&self, record: &Record) -> bool {
-        (record.node, record.claim.run, record.claim.left) == (self.me.node, self.me.claim.run, true)
+        (record.node, record.claim.incarnation, record.claim.left) == (self.me.node, self.me.claim.incarnation, true)
     }
 
     /// Returns the reason to reject the message, if there is one.
     fn rejection_reason(&self, message: &Message) -> Option<RejectReason> {
         let Message { cluster, versions, from, .. } = message;
-        let (node, run) = (from.node, from.claim.run);
+        let (node, incarnation) = (from.node, from.claim.incarnation);
         if *cluster != self.cluster {
-            return Some(RejectReason::Cluster { ours: self.cluster.0, theirs: cluster.0 });
+            return Some(RejectReason::Cluster { local: self.cluster.0, remote: cluster.0 });
         }
         if !self.options.versions.is_compatible_with(*versions) {
-            return Some(RejectReason::Version { ours: self.options.versions, theirs: *versions });
+            return Some(RejectReason::Version { local: self.options.versions, remote: *versions });
         }
-        if from.address.0.len() > ADDRESS_BYTES {
+        if from.address.0.len() > MAX_ADDRESS_BYTES {
             return Some(RejectReason::Address { bytes: from.address.0.len() });
         }
         if node == self.me.node {
             return Some(RejectReason::SameId { node, address: self.me.address.clone() });
         }
-        let Some(known) = self.members.get(&node).map(|member| &member.record) else {
-            return (self.members.len() >= MAX_MEMBERS).then_some(RejectReason::Full { most: MAX_MEMBERS });
+        let Some(stored) = self.members.get(&node).map(|member| &member.record) else {
+            return (self.members.len() >= MAX_MEMBERS).then_some(RejectReason::Full { max_nodes: MAX_MEMBERS });
         };
-        if run < known.claim.run {
-            Some(RejectReason::Superseded { node, run: known.claim.run })
-        } else if run > known.claim.run {
+        if incarnation < stored.claim.incarnation {
+            Some(RejectReason::Superseded { node, incarnation: stored.claim.incarnation })
+        } else if incarnation > stored.claim.incarnation {
             None
-        } else if known.claim.left && !from.claim.left {
-            Some(RejectReason::Left { node, run })
-        } else if known.address != from.address {
-            Some(RejectReason::SameId { node, address: known.address.clone() })
+        } else if stored.claim.left && !from.claim.left {
+            Some(RejectReason::Left { node, incarnation })
+        } else if stored.address != from.address {
+            Some(RejectReason::SameId { node, address: stored.address.clone() })
         } else {
             None
         }
@@ -374,9 +375,9 @@ impl Membership {
     fn reject(&mut self, node: NodeId, mut address: Address, reason: RejectReason, out: &mut Vec<Effect>) {
         if matches!(reason, RejectReason::Address { .. }) {
             // The address is unusable, so send no response. Truncate it for the log.
-            address.0 = address.0.chars().take(ADDRESS_BYTES / 4).collect();
+            address.0 = address.0.chars().take(MAX_ADDRESS_BYTES / 4).collect();
         } else {
-            self.send(address.clone(), Body::Refused(reason.clone()), out);
+            self.send(address.clone(), Body::Rejected(reason.clone()), out);
         }
         if record_rejection(&mut self.rejected, &address, &reason) {
             out.push(Effect::Rejected(node, address, reason));
@@ -388,22 +389,22 @@ impl Membership {
         node: NodeId,
         address: Address,
         reason: RejectReason,
-        is_ours: bool,
+        is_same_cluster: bool,
         out: &mut Vec<Effect>,
     ) {
-        let me = (self.me.node, self.me.claim.run);
+        let me = (self.me.node, self.me.claim.incarnation);
         // This incarnation may receive a rejection meant for an earlier one at the same address.
-        let ends = match reason {
-            RejectReason::Superseded { node, run } if node != me.0 || run <= me.1 => return,
-            RejectReason::Left { node, run } if (node, run) != me || self.me.claim.left => return,
-            RejectReason::Superseded { .. } | RejectReason::Left { .. } => is_ours,
+        let must_terminate = match reason {
+            RejectReason::Superseded { node, incarnation } if node != me.0 || incarnation <= me.1 => return,
+            RejectReason::Left { node, incarnation } if (node, incarnation) != me || self.me.claim.left => return,
+            RejectReason::Superseded { .. } | RejectReason::Left { .. } => is_same_cluster,
             _ => false,
         };
-        if address.0.len() <= ADDRESS_BYTES && record_rejection(&mut self.rejected_by, &address, &reason) {
+        if address.0.len() <= MAX_ADDRESS_BYTES && record_rejection(&mut self.rejected_by, &address, &reason) {
             out.push(Effect::RejectedBy(node, address, reason));
         }
-        if ends {
-            self.end(out);
+        if must_terminate {
+            self.terminate(out);
         }
     }
 
@@ -423,16 +424,17 @@ impl Membership {
         }
         if let Some(sender) = self.members.get_mut(&from) {
             sender.uptime = heartbeat.uptime;
-            sender.reported = heartbeat.told;
+            sender.stats = heartbeat.stats;
         }
     }
 
     /// Forwards the ack of an indirect probe to the node that requested the probe.
-    fn vouch(&mut self, target: NodeId, asked_by: Option<NodeId>, out: &mut Vec<Effect>) {
-        let run = self.members.get(&target).map(|member| member.record.claim.run);
-        let requester = asked_by.and_then(|node| self.members.get(&node)).map(|member| member.record.address.clone());
-        if let (Some(run), Some(requester)) = (run, requester) {
-            self.send(requester, Body::Vouch { target, run }, out);
+    fn forward_probe_ack(&mut self, target: NodeId, requested_by: Option<NodeId>, out: &mut Vec<Effect>) {
+        let incarnation = self.members.get(&target).map(|member| member.record.claim.incarnation);
+        let requester =
+            requested_by.and_then(|node| self.members.get(&node)).map(|member| member.record.address.clone());
+        if let (Some(incarnation), Some(requester)) = (incarnation, requester) {
+            self.send(requester, Body::ProbeAck { target, incarnation }, out);
         }
     }
 
@@ -443,25 +445,25 @@ impl Membership {
         if node == self.me.node {
             return self.handle_own_record(now, &record, out);
         }
-        if record.address.0.len() > ADDRESS_BYTES {
+        if record.address.0.len() > MAX_ADDRESS_BYTES {
             return;
         }
         let Some(member) = self.members.get_mut(&node) else {
             if self.members.len() < MAX_MEMBERS {
-                self.admit(now, record, out);
+                self.add_incarnation(now, record, out);
             }
             return;
         };
-        let known = member.record.claim;
-        if claim.run == known.run {
+        let stored = member.record.claim;
+        if claim.incarnation == stored.incarnation {
             member.record.crashes = record.crashes.max(member.record.crashes);
         }
-        if claim.run > known.run {
-            let crashed = member.record.crashes.saturating_add(u32::from(!known.left));
-            self.admit(now, Record { crashes: record.crashes.max(crashed), ..record }, out);
-        } else if claim > known {
-            let is_bad = matches!(claim.state(), State::Suspect | State::Down);
-            if is_bad && member.is_directly_reachable(now, &self.options) {
+        if claim.incarnation > stored.incarnation {
+            let crashes = member.record.crashes.saturating_add(u32::from(!stored.left));
+            self.add_incarnation(now, Record { crashes: record.crashes.max(crashes), ..record }, out);
+        } else if claim > stored {
+            let is_suspicion = matches!(claim.state(), State::Suspect | State::Down);
+            if is_suspicion && member.is_directly_reachable(now, &self.options) {
                 self.forward_suspicion(now, record, out);
             } else {
                 self.adopt_claim(now, node, claim, out);
@@ -470,7 +472,7 @@ impl Membership {
     }
 
     /// Adds a new incarnation, discarding all state of any earlier one.
-    fn admit(&mut self, now: Time, record: Record, out: &mut Vec<Effect>) {
+    fn add_incarnation(&mut self, now: Time, record: Record, out: &mut Vec<Effect>) {
         let mut member = Member::new(now, record, &self.options);
         member.retransmits_left = gossip::retransmit_count(self.members.len() + 1);
         out.push(Effect::Changed(member.incarnation(), member.state()));
@@ -479,11 +481,11 @@ impl Membership {
 
     /// Adopts a greater claim about the same incarnation.
     fn adopt_claim(&mut self, now: Time, node: NodeId, claim: Claim, out: &mut Vec<Effect>) {
-        let sends = gossip::retransmit_count(self.members.len());
+        let retransmits = gossip::retransmit_count(self.members.len());
         let Some(member) = self.members.get_mut(&node) else { return };
         let (before, after) = (member.state(), claim.state());
         member.record.claim = claim;
-        member.retransmits_left = sends;
+        member.retransmits_left = retransmits;
         member.detection = DetectionState::of(after, now);
         if after == State::Alive {
             // A refutation shows that the node was alive very recently.
@@ -495,8 +497,8 @@ impl Membership {
     }
 
     /// Forwards a suspicion to the suspected node, which is still reachable from here, so that it can refute it.
-    fn forward_suspicion(&mut self, now: Time, accused: Record, out: &mut Vec<Effect>) {
-        let (node, probe) = (accused.node, self.options.probe_timeout());
+    fn forward_suspicion(&mut self, now: Time, suspected: Record, out: &mut Vec<Effect>) {
+        let (node, probe) = (suspected.node, self.options.probe_timeout());
         let Some(member) = self.members.get_mut(&node) else { return };
         if now < member.last_probe + probe {
             return;
@@ -505,43 +507,44 @@ impl Membership {
         let address = member.record.address.clone();
         let mut heartbeat = self.heartbeat(now, Some(node), None);
         heartbeat.gossip.truncate(MAX_UPDATES - 1);
-        heartbeat.gossip.push(Update { record: accused, round_trip: None });
+        heartbeat.gossip.push(Update { record: suspected, round_trip: None });
         self.send(address, Body::Ping(heartbeat), out);
     }
 
     /// Handles a claim about this node.
     fn handle_own_record(&mut self, now: Time, record: &Record, out: &mut Vec<Effect>) {
-        let Claim { run, left, refutation, seen } = record.claim;
+        let Claim { incarnation, left, refutation, liveness } = record.claim;
         let own_claim = self.me.claim;
-        if run < own_claim.run {
-            let crashed = record.crashes.saturating_add(u32::from(!left));
-            self.me.crashes = self.me.crashes.max(crashed);
+        if incarnation < own_claim.incarnation {
+            let crashes = record.crashes.saturating_add(u32::from(!left));
+            self.me.crashes = self.me.crashes.max(crashes);
             return;
         }
         self.me.crashes = self.me.crashes.max(record.crashes);
-        if run > own_claim.run {
-            self.end(out);
+        if incarnation > own_claim.incarnation {
+            self.terminate(out);
         } else if left && !own_claim.left {
             self.me.claim.left = true;
-            out.push(Effect::Changed(Incarnation { node: self.me.node, run }, State::Left));
-            self.end(out);
-        } else if refutation > own_claim.refutation || refutation == own_claim.refutation && seen != Liveness::Alive {
-            self.me.claim.refutation = refutation.saturating_add(u32::from(seen != Liveness::Alive));
+            out.push(Effect::Changed(Incarnation { node: self.me.node, number: incarnation }, State::Left));
+            self.terminate(out);
+        } else if refutation > own_claim.refutation || refutation == own_claim.refutation && liveness != Liveness::Alive
+        {
+            self.me.claim.refutation = refutation.saturating_add(u32::from(liveness != Liveness::Alive));
             self.expedite_round(now);
         }
     }
 
     // Sending.
 
-    fn heartbeat(&mut self, now: Time, to: Option<NodeId>, asked_by: Option<NodeId>) -> Heartbeat {
+    fn heartbeat(&mut self, now: Time, to: Option<NodeId>, requested_by: Option<NodeId>) -> Heartbeat {
         let gossip = gossip::select(&mut self.members, to);
-        Heartbeat { uptime: now.since(self.started), told: self.stats, asked_by, gossip }
+        Heartbeat { uptime: now.since(self.started), stats: self.stats, requested_by, gossip }
     }
 
-    fn ping(&mut self, now: Time, to: NodeId, asked_by: Option<NodeId>, out: &mut Vec<Effect>) {
+    fn ping(&mut self, now: Time, to: NodeId, requested_by: Option<NodeId>, out: &mut Vec<Effect>) {
         let Some(address) = self.members.get(&to).filter(|member| member.state() != State::Left) else { return };
         let address = address.record.address.clone();
-        let heartbeat = self.heartbeat(now, Some(to), asked_by);
+        let heartbeat = self.heartbeat(now, Some(to), requested_by);
         self.send(address, Body::Ping(heartbeat), out);
     }
 

@@ -20,7 +20,7 @@ pub struct Options {
     timeout: Duration,
     deviations: f64,
     /// The number of peers that are asked to ping an unresponsive node.
-    pub helpers: usize,
+    pub indirect_probes: usize,
     /// The supported message versions.
     pub versions: Versions,
 }
@@ -55,7 +55,7 @@ impl Options {
             return Err(InvalidOptions::Timeout { interval, timeout });
         }
         let versions = Versions { newest: 1, oldest: 1 };
-        Ok(Options { interval, timeout, deviations: deviations(DEFAULT_PHI_THRESHOLD), helpers: 3, versions })
+        Ok(Options { interval, timeout, deviations: deviations(DEFAULT_PHI_THRESHOLD), indirect_probes: 3, versions })
     }
 
     /// Sets the φ threshold, which defaults to 8. With a lower threshold, nodes are probed and suspected sooner.
@@ -119,10 +119,11 @@ mod tests {
 
     #[test]
     fn rejects_invalid_settings() {
-        let of = |interval, timeout| Options::new(Duration::from_millis(interval), Duration::from_millis(timeout));
-        assert_eq!(of(5, 100).map(|_| ()), Err(InvalidOptions::Interval(Duration::from_millis(5))));
+        let new_options =
+            |interval, timeout| Options::new(Duration::from_millis(interval), Duration::from_millis(timeout));
+        assert_eq!(new_options(5, 100).map(|_| ()), Err(InvalidOptions::Interval(Duration::from_millis(5))));
         let (interval, timeout) = (Duration::from_secs(1), Duration::from_millis(1999));
-        assert_eq!(of(1000, 1999).map(|_| ()), Err(InvalidOptions::Timeout { interval, timeout }));
-        assert!(of(1000, 2000).is_ok());
+        assert_eq!(new_options(1000, 1999).map(|_| ()), Err(InvalidOptions::Timeout { interval, timeout }));
+        assert!(new_options(1000, 2000).is_ok());
     }
 }

@@ -7,10 +7,12 @@ impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Effect::Send(to, message) => write!(f, "to {to}: {message}"),
-            Effect::Changed(run, state) => write!(f, "node {} (incarnation {}) is {state}", run.node, run.run),
+            Effect::Changed(incarnation, state) => {
+                write!(f, "node {} (incarnation {}) is {state}", incarnation.node, incarnation.number)
+            }
             Effect::Rejected(node, address, reason) => write!(f, "reject node {node} at {address}: {reason}"),
             Effect::RejectedBy(node, address, reason) => write!(f, "rejected by node {node} at {address}: {reason}"),
-            Effect::Paused(late) => write!(f, "was paused for {late:?}"),
+            Effect::Paused(duration) => write!(f, "was paused for {duration:?}"),
             Effect::Terminated => f.write_str("terminated"),
         }
     }

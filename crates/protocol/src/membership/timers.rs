@@ -17,7 +17,10 @@ impl Membership {
             Phase::Leaving { resend_at, .. } => Some(*resend_at),
             Phase::Up => {
                 let members = self.members.values();
-                let due = members.flat_map(|m| [m.due(&self.options), m.next_probe_at(&self.options)]).flatten().min();
+                let due = members
+                    .flat_map(|m| [m.next_transition_at(&self.options), m.next_probe_at(&self.options)])
+                    .flatten()
+                    .min();
                 Some(due.map_or(self.next_round, |due| due.min(self.next_round)))
             }
         }
@@ -28,9 +31,9 @@ impl Membership {
     pub(super) fn advance_clock(&mut self, now: Time, out: &mut Vec<Effect>) -> Time {
         let now = now.max(self.now);
         self.now = now;
-        let late = self.wake_at().map_or(Duration::ZERO, |due| now.since(due));
-        if late > self.options.probe_timeout() {
-            out.push(Effect::Paused(late));
+        let delay = self.wake_at().map_or(Duration::ZERO, |due| now.since(due));
+        if delay > self.options.probe_timeout() {
+            out.push(Effect::Paused(delay));
             for member in self.members.values_mut() {
                 member.last_seen = now;
                 member.last_probe = now;
@@ -46,7 +49,7 @@ impl Membership {
             Phase::Terminated => {}
             Phase::Leaving { waiting, announcements_left, resend_at } => {
                 if waiting.is_empty() || *announcements_left == 0 && *resend_at <= now {
-                    self.end(out);
+                    self.terminate(out);
                 } else if *resend_at <= now {
                     self.announce_leave(now, out);
                 }
@@ -80,26 +83,27 @@ impl Membership {
         }
         // A new incarnation that has not discovered this cluster may be listening at the address of a node that has
         // left.
-        let known: BTreeSet<&Address> = self
+        let member_addresses: BTreeSet<&Address> = self
             .members
             .values()
             .filter(|member| member.state() != State::Left)
             .map(|member| &member.record.address)
             .collect();
-        let unknown: Vec<Address> = self.seeds.iter().filter(|seed| !known.contains(seed)).cloned().collect();
-        for seed in unknown {
+        let non_member_seeds: Vec<Address> =
+            self.seeds.iter().filter(|seed| !member_addresses.contains(seed)).cloned().collect();
+        for seed in non_member_seeds {
             self.ping_seed(now, seed, out);
         }
     }
 
     fn check_member(&mut self, now: Time, node: NodeId, out: &mut Vec<Effect>) {
         let Some(member) = self.members.get_mut(&node) else { return };
-        if member.due(&self.options).is_some_and(|due| due <= now) {
+        if member.next_transition_at(&self.options).is_some_and(|due| due <= now) {
             let claim = member.record.claim;
             match (member.state(), member.detection) {
                 (State::Alive, DetectionState::Probing { connection_refused, .. }) => {
-                    let seen = if connection_refused { Liveness::Down } else { Liveness::Suspect };
-                    self.adopt_local_claim(now, node, claim.with_liveness(seen), out);
+                    let liveness = if connection_refused { Liveness::Down } else { Liveness::Suspect };
+                    self.adopt_local_claim(now, node, claim.with_liveness(liveness), out);
                 }
                 (State::Alive, _) => self.start_probing(now, node, false, out),
                 _ => self.adopt_local_claim(now, node, claim.with_liveness(Liveness::Down), out),
@@ -152,9 +156,9 @@ impl Membership {
         }
         self.ping(now, node, None, out);
         let can_help = |member: &&Member| member.state() == State::Alive && member.detection == DetectionState::Normal;
-        let all: Vec<&Member> = self.members.values().filter(can_help).collect();
-        let first = if all.is_empty() { 0 } else { self.next_helper % all.len() };
-        let helpers = all.iter().cycle().skip(first).take(self.options.helpers.min(all.len()));
+        let candidates: Vec<&Member> = self.members.values().filter(can_help).collect();
+        let first = if candidates.is_empty() { 0 } else { self.next_helper % candidates.len() };
+        let helpers = candidates.iter().cycle().skip(first).take(self.options.indirect_probes.min(candidates.len()));
         let helpers: Vec<Address> = helpers.map(|member| member.record.address.clone()).collect();
         self.next_helper = self.next_helper.wrapping_add(helpers.len());
         for helper in helpers {

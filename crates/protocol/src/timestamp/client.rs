@@ -90,7 +90,7 @@ pub struct Client {
     /// The waiters for the next session in arrival order, which is also deadline order.
     queue: VecDeque<Waiter>,
     /// The total number of waiters in the queue and in sessions.
-    waiting: usize,
+    waiter_count: usize,
 }
 
 impl Client {
@@ -99,7 +99,7 @@ impl Client {
         let options =
             Options { max_sessions: options.max_sessions.max(1), max_waiters: options.max_waiters.max(1), ..options };
         let (cache, queue) = (vec![0; servers.number()], VecDeque::new());
-        Client { me, servers, options, cache, sessions_started: 0, sessions: vec![], queue, waiting: 0 }
+        Client { me, servers, options, cache, sessions_started: 0, sessions: vec![], queue, waiter_count: 0 }
     }
 
     /// Processes one input and returns the resulting effects.
@@ -108,7 +108,7 @@ impl Client {
         match input {
             Input::Request(waiter) => self.enqueue(now, waiter, &mut out),
             Input::Cancel(waiter) => {
-                self.remove(|w| w.id == waiter);
+                self.remove_waiters(|w| w.id == waiter);
             }
             Input::Reply(reply) => self.on_reply(now, reply, &mut out),
             Input::Lost(server, id) => {
@@ -127,30 +127,30 @@ impl Client {
 
     /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
-        let repeats = self.sessions.iter().filter_map(Session::next_retry_at);
-        repeats.chain(self.fails_at()).min()
+        let retries = self.sessions.iter().filter_map(Session::next_retry_at);
+        retries.chain(self.earliest_deadline()).min()
     }
 
     /// Returns the earliest deadline of any waiter.
-    fn fails_at(&self) -> Option<Time> {
-        let first = self.queue.front().map(|waiter| waiter.fails_at);
-        self.sessions.iter().filter_map(Session::fails_at).chain(first).min()
+    fn earliest_deadline(&self) -> Option<Time> {
+        let first = self.queue.front().map(|waiter| waiter.deadline);
+        self.sessions.iter().filter_map(Session::earliest_deadline).chain(first).min()
     }
 
     fn enqueue(&mut self, now: Time, id: WaiterId, out: &mut Vec<Effect>) {
-        if self.waiting >= self.options.max_waiters {
-            let message = format!("too many pending timestamp requests ({})", self.waiting);
+        if self.waiter_count >= self.options.max_waiters {
+            let message = format!("too many pending timestamp requests ({})", self.waiter_count);
             let error = Error::new(ErrorKind::ProgramLimit, message).hint("Retry when the load is lower.");
             return out.push(Effect::Respond(id, Err(error)));
         }
-        self.waiting += 1;
-        self.queue.push_back(Waiter { id, fails_at: now + self.options.timeout });
+        self.waiter_count += 1;
+        self.queue.push_back(Waiter { id, deadline: now + self.options.timeout });
     }
 
     fn on_reply(&mut self, now: Time, reply: Reply, out: &mut Vec<Effect>) {
         // Ignore replies for another incarnation and replies with an impossible clock value.
-        let ours = reply.session.client == self.me && reply.clock <= self.servers.max_clock();
-        let Some(cached) = self.cache.get_mut(usize::from(reply.server.0)).filter(|_| ours) else { return };
+        let is_valid = reply.session.client == self.me && reply.clock <= self.servers.max_clock();
+        let Some(cached) = self.cache.get_mut(usize::from(reply.server.0)).filter(|_| is_valid) else { return };
         *cached = reply.clock.max(*cached);
         if let Some(session) = self.sessions.iter_mut().find(|session| session.id == reply.session) {
             session.record_reply(reply.server, reply.clock);
@@ -160,7 +160,7 @@ impl Client {
 
     /// Completes the sessions that can complete. For the others, advances the servers that are behind the candidate.
     fn advance(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let Client { servers, options, cache, waiting, .. } = self;
+        let Client { servers, options, cache, waiter_count, .. } = self;
         self.sessions.retain_mut(|session| {
             let Some(candidate) = session.candidate(servers.quorum()) else { return true };
             if !is_covered(candidate, cache, servers.quorum()) {
@@ -168,7 +168,7 @@ impl Client {
                 return true;
             }
             for (waiter, clock) in session.assignments(candidate) {
-                *waiting -= 1;
+                *waiter_count -= 1;
                 out.push(Effect::Respond(waiter, Ok(servers.timestamp(candidate.server, clock))));
             }
             false
@@ -176,45 +176,45 @@ impl Client {
     }
 
     fn expire(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if self.fails_at().is_some_and(|at| at <= now) {
-            let error = self.unavailable();
-            let late = self.remove(|waiter| waiter.fails_at <= now);
-            out.extend(late.into_iter().map(|waiter| Effect::Respond(waiter, Err(error.clone()))));
+        if self.earliest_deadline().is_some_and(|deadline| deadline <= now) {
+            let error = self.timeout_error();
+            let timed_out = self.remove_waiters(|waiter| waiter.deadline <= now);
+            out.extend(timed_out.into_iter().map(|waiter| Effect::Respond(waiter, Err(error.clone()))));
         }
     }
 
     /// Removes the matching waiters, and any sessions that are left without waiters.
-    fn remove(&mut self, predicate: impl Fn(&Waiter) -> bool) -> Vec<WaiterId> {
+    fn remove_waiters(&mut self, predicate: impl Fn(&Waiter) -> bool) -> Vec<WaiterId> {
         let mut removed: Vec<WaiterId> =
             self.sessions.iter_mut().flat_map(|session| session.remove(&predicate)).collect();
-        self.sessions.retain(|session| !session.is_idle());
+        self.sessions.retain(|session| !session.has_no_waiters());
         removed.extend(self.queue.iter().filter(|waiter| predicate(waiter)).map(|waiter| waiter.id));
         self.queue.retain(|waiter| !predicate(waiter));
-        self.waiting -= removed.len();
+        self.waiter_count -= removed.len();
         removed
     }
 
     fn begin_sessions(&mut self, now: Time, out: &mut Vec<Effect>) {
         while self.sessions.len() < self.options.max_sessions && !self.queue.is_empty() {
-            let share = self.queue.len().min(usize::from(self.options.max_waiters_per_session.get()));
-            let waiters = self.queue.drain(..share).collect();
+            let batch_size = self.queue.len().min(usize::from(self.options.max_waiters_per_session.get()));
+            let waiters = self.queue.drain(..batch_size).collect();
             self.sessions_started += 1;
             let id = SessionId { client: self.me, number: self.sessions_started };
-            if let Some((session, sends)) = Session::begin(now, id, waiters, self.servers, &self.options) {
+            if let Some((session, requests)) = Session::begin(now, id, waiters, self.servers, &self.options) {
                 self.sessions.push(session);
-                send(sends, out);
+                send(requests, out);
             }
         }
     }
 
-    fn unavailable(&self) -> Error {
-        let silent = self.sessions.first().map_or(0, |session| session.unresponsive_servers().count());
+    fn timeout_error(&self) -> Error {
+        let unresponsive = self.sessions.first().map_or(0, |session| session.unresponsive_servers().count());
         let (quorum, number, timeout) = (self.servers.quorum(), self.servers.number(), self.options.timeout);
         let mut message = format!(
             "could not obtain a timestamp within {timeout:?}: {quorum} of {number} timestamp servers must respond"
         );
-        if silent > 0 {
-            message.push_str(&format!(", but {silent} did not"));
+        if unresponsive > 0 {
+            message.push_str(&format!(", but {unresponsive} did not"));
         }
         Error::new(ErrorKind::SiteUnavailable, message)
             .hint("Check that the nodes of the timestamp servers are running and reachable.")
@@ -227,8 +227,8 @@ fn is_covered(candidate: Candidate, cache: &[u64], quorum: usize) -> bool {
     cache.iter().filter(|cached| **cached >= candidate.clock).count() >= quorum
 }
 
-fn send(sends: Vec<OutgoingRequest>, out: &mut Vec<Effect>) {
-    out.extend(sends.into_iter().map(|(server, request)| Effect::Send(server, request)));
+fn send(requests: Vec<OutgoingRequest>, out: &mut Vec<Effect>) {
+    out.extend(requests.into_iter().map(|(server, request)| Effect::Send(server, request)));
 }
 
 impl fmt::Display for Effect {

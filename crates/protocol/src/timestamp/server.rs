@@ -64,11 +64,11 @@ pub struct Server {
     id: ServerId,
     options: Options,
     clock: u64,
-    durable: u64,
+    durable_limit: u64,
     write: Write,
     failures: u32,
     /// Replies that wait for the disk, in clock order.
-    waiting: VecDeque<Reply>,
+    pending_replies: VecDeque<Reply>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,7 +78,7 @@ enum Write {
     /// A write of this limit is in flight.
     InFlight(u64),
     /// The last write failed and is retried at the given time.
-    Retry { at: Time },
+    Retry { retry_at: Time },
 }
 
 impl Server {
@@ -86,10 +86,11 @@ impl Server {
     /// [`ServerCount::clock_at`].
     pub fn open(now: Time, servers: ServerCount, id: ServerId, limit: u64, options: Options) -> (Server, Vec<Effect>) {
         let options = Options { lease: options.lease.max(1), max_waiting: options.max_waiting.max(1), ..options };
-        let (write, waiting) = (Write::Idle, VecDeque::new());
-        let mut server = Server { servers, id, options, clock: limit, durable: limit, write, failures: 0, waiting };
+        let (write, pending_replies) = (Write::Idle, VecDeque::new());
+        let mut server =
+            Server { servers, id, options, clock: limit, durable_limit: limit, write, failures: 0, pending_replies };
         let mut out = vec![];
-        server.write_ahead(now, &mut out);
+        server.persist_limit_if_due(now, &mut out);
         (server, out)
     }
 
@@ -101,61 +102,61 @@ impl Server {
             Input::Persisted(limit) if self.write == Write::InFlight(limit) => {
                 self.write = Write::Idle;
                 self.failures = 0;
-                self.durable = limit;
-                self.release(&mut out);
+                self.durable_limit = limit;
+                self.send_durable_replies(&mut out);
             }
             Input::NotPersisted(limit) if self.write == Write::InFlight(limit) => {
                 self.failures = self.failures.saturating_add(1);
-                self.write = Write::Retry { at: now + self.options.retry.after(self.failures) };
+                self.write = Write::Retry { retry_at: now + self.options.retry.after(self.failures) };
             }
             Input::Persisted(_) | Input::NotPersisted(_) | Input::Tick => {}
         }
-        self.write_ahead(now, &mut out);
+        self.persist_limit_if_due(now, &mut out);
         out
     }
 
     /// Returns the latest time at which the driver must send [`Input::Tick`].
     pub fn wake_at(&self) -> Option<Time> {
         match self.write {
-            Write::Retry { at } => Some(at),
+            Write::Retry { retry_at } => Some(retry_at),
             Write::Idle | Write::InFlight(_) => None,
         }
     }
 
     fn tick_clock(&mut self, request: Request, out: &mut Vec<Effect>) {
-        let last = self.servers.max_clock();
+        let max_clock = self.servers.max_clock();
         let ticked = self.clock.max(request.above).checked_add(u64::from(request.count.get()));
-        let Some(clock) = ticked.filter(|clock| *clock <= last) else {
-            let message = format!("clock of timestamp server {} cannot exceed {last}: {request}", self.id);
+        let Some(clock) = ticked.filter(|clock| *clock <= max_clock) else {
+            let message = format!("clock of timestamp server {} cannot exceed {max_clock}: {request}", self.id);
             out.push(Effect::Reject(request.session, Error::new(ErrorKind::ProgramLimit, message)));
             return;
         };
-        let durable = clock <= self.durable;
-        if !durable && self.waiting.len() >= self.options.max_waiting {
+        let is_durable = clock <= self.durable_limit;
+        if !is_durable && self.pending_replies.len() >= self.options.max_waiting {
             return;
         }
         self.clock = clock;
         let reply = Reply { session: request.session, server: self.id, clock };
-        if durable {
+        if is_durable {
             out.push(Effect::Reply(reply));
         } else {
-            self.waiting.push_back(reply);
+            self.pending_replies.push_back(reply);
         }
     }
 
-    fn release(&mut self, out: &mut Vec<Effect>) {
-        let covered = self.waiting.partition_point(|reply| reply.clock <= self.durable);
-        out.extend(self.waiting.drain(..covered).map(Effect::Reply));
+    fn send_durable_replies(&mut self, out: &mut Vec<Effect>) {
+        let covered = self.pending_replies.partition_point(|reply| reply.clock <= self.durable_limit);
+        out.extend(self.pending_replies.drain(..covered).map(Effect::Reply));
     }
 
-    fn write_ahead(&mut self, now: Time, out: &mut Vec<Effect>) {
+    fn persist_limit_if_due(&mut self, now: Time, out: &mut Vec<Effect>) {
         let due = match self.write {
             Write::InFlight(_) => false,
-            Write::Retry { at } => at <= now,
-            Write::Idle => self.durable.saturating_sub(self.clock) < self.options.lease.div_ceil(2),
+            Write::Retry { retry_at } => retry_at <= now,
+            Write::Idle => self.durable_limit.saturating_sub(self.clock) < self.options.lease.div_ceil(2),
         };
         let limit = self.clock.saturating_add(self.options.lease).min(self.servers.max_clock());
-        if due && limit > self.durable {
+        if due && limit > self.durable_limit {
             self.write = Write::InFlight(limit);
             out.push(Effect::Persist(limit));
         }

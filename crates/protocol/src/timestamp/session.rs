@@ -12,7 +12,7 @@ use std::num::NonZeroU16;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiter {
     pub(super) id: WaiterId,
-    pub(super) fails_at: Time,
+    pub(super) deadline: Time,
 }
 
 /// A batch of waiters that obtain their timestamps together.
@@ -29,7 +29,7 @@ pub(super) struct Session {
 /// The state of one server within a session.
 #[derive(Clone, Copy, Debug)]
 struct ServerState {
-    smallest: Option<u64>,
+    smallest_reply: Option<u64>,
     attempt: Option<Attempt>,
 }
 
@@ -53,11 +53,11 @@ impl Session {
         options: &Options,
     ) -> Option<(Session, Vec<OutgoingRequest>)> {
         let count = NonZeroU16::new(u16::try_from(waiters.len()).ok()?)?;
-        let state = ServerState { smallest: None, attempt: Some(Attempt::sent(now, options.request_timeout)) };
+        let state = ServerState { smallest_reply: None, attempt: Some(Attempt::sent(now, options.request_timeout)) };
         let state = vec![state; servers.number()];
         let session = Session { id, waiters: waiters.into_iter().map(Some).collect(), count, server_states: state };
-        let sends = servers.ids().map(|server| (server, session.request(0))).collect();
-        Some((session, sends))
+        let requests = servers.ids().map(|server| (server, session.request(0))).collect();
+        Some((session, requests))
     }
 
     fn request(&self, above: u64) -> Request {
@@ -69,7 +69,7 @@ impl Session {
         // A clock below `count` cannot have issued that many values.
         let plausible = clock >= u64::from(self.count.get());
         if let Some(state) = self.server_states.get_mut(usize::from(server.0)).filter(|_| plausible) {
-            state.smallest = Some(state.smallest.map_or(clock, |smallest| smallest.min(clock)));
+            state.smallest_reply = Some(state.smallest_reply.map_or(clock, |smallest| smallest.min(clock)));
             state.attempt = None;
         }
     }
@@ -85,7 +85,9 @@ impl Session {
 
     /// Returns the M-th smallest reply, once M servers have replied.
     pub(super) fn candidate(&self, quorum: usize) -> Option<Candidate> {
-        let replies = self.replies().filter_map(|(server, state)| Some(Candidate { clock: state.smallest?, server }));
+        let replies = self
+            .states_by_server()
+            .filter_map(|(server, state)| Some(Candidate { clock: state.smallest_reply?, server }));
         let mut replies: Vec<Candidate> = replies.collect();
         replies.sort_unstable();
         replies.get(quorum.checked_sub(1)?).copied()
@@ -101,27 +103,27 @@ impl Session {
     ) -> Vec<OutgoingRequest> {
         let request = self.request(candidate.clock);
         let lagging = self.server_states.iter_mut().zip(cache).zip(0..).filter(|((state, cached), _)| {
-            state.smallest.is_some() && state.attempt.is_none() && **cached < candidate.clock
+            state.smallest_reply.is_some() && state.attempt.is_none() && **cached < candidate.clock
         });
-        let send = lagging.map(|((state, _), server)| {
+        let requests = lagging.map(|((state, _), server)| {
             state.attempt = Some(Attempt::sent(now, options.request_timeout));
             (ServerId(server), request)
         });
-        send.collect()
+        requests.collect()
     }
 
     /// Returns the unanswered requests that are due to be resent.
     pub(super) fn due_retries(&mut self, now: Time, quorum: usize, options: &Options) -> Vec<OutgoingRequest> {
         let request = self.request(self.candidate(quorum).map_or(0, |candidate| candidate.clock));
-        let mut sends = vec![];
+        let mut requests = vec![];
         for (state, server) in self.server_states.iter_mut().zip(0..) {
             if let Some(attempt) = &mut state.attempt
                 && attempt.poll(now, options.request_timeout, options.retry)
             {
-                sends.push((ServerId(server), request));
+                requests.push((ServerId(server), request));
             }
         }
-        sends
+        requests
     }
 
     /// Returns the time of the next request timeout or retry.
@@ -130,8 +132,8 @@ impl Session {
     }
 
     /// Returns the deadline of the oldest waiter.
-    pub(super) fn fails_at(&self) -> Option<Time> {
-        self.waiters.iter().flatten().next().map(|waiter| waiter.fails_at)
+    pub(super) fn earliest_deadline(&self) -> Option<Time> {
+        self.waiters.iter().flatten().next().map(|waiter| waiter.deadline)
     }
 
     /// Returns each waiter with the value that it gets from `candidate`.
@@ -147,17 +149,17 @@ impl Session {
     }
 
     /// Returns true if no waiters are left.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(super) fn has_no_waiters(&self) -> bool {
         self.waiters.iter().all(Option::is_none)
     }
 
     /// Returns the servers that have not replied at all. A server with only a catch-up request outstanding is not
     /// included.
     pub(super) fn unresponsive_servers(&self) -> impl Iterator<Item = ServerId> {
-        self.replies().filter(|(_, state)| state.smallest.is_none()).map(|(server, _)| server)
+        self.states_by_server().filter(|(_, state)| state.smallest_reply.is_none()).map(|(server, _)| server)
     }
 
-    fn replies(&self) -> impl Iterator<Item = (ServerId, &ServerState)> {
+    fn states_by_server(&self) -> impl Iterator<Item = (ServerId, &ServerState)> {
         (0..).map(ServerId).zip(&self.server_states)
     }
 }

@@ -20,11 +20,11 @@ pub(crate) struct Faults {
     pub(crate) loss: usize,
     pub(crate) duplicates: usize,
     /// Probability that a message is delayed by up to 3 s.
-    pub(crate) slow: usize,
+    pub(crate) delays: usize,
     /// Probability that a node pauses for up to 20 s.
-    pub(crate) sleeps: usize,
+    pub(crate) pauses: usize,
     /// If set, only this node pauses.
-    pub(crate) sleeper: Option<usize>,
+    pub(crate) pausing_node: Option<usize>,
     pub(crate) crashes: usize,
     pub(crate) leaves: usize,
     pub(crate) cuts: usize,
@@ -33,7 +33,7 @@ pub(crate) struct Faults {
     /// Maximum error of clock rates, in parts per million.
     pub(crate) skew: usize,
     /// True if hosts refuse connections to processes that have exited.
-    pub(crate) refusing: bool,
+    pub(crate) refuses_connections: bool,
 }
 
 /// The size of a simulation run.
@@ -57,7 +57,7 @@ pub(crate) struct Counts {
     pub(crate) false_positives_without_pause: u64,
     /// Transitions from suspect or down back to alive.
     pub(crate) refuted: u64,
-    pub(crate) rightly_down: u64,
+    pub(crate) correctly_down: u64,
     pub(crate) left: u64,
     pub(crate) restarts: u64,
     pub(crate) pauses: u64,
@@ -67,16 +67,16 @@ struct InFlightMessage {
     to: usize,
     message: Message,
     /// The send time of this ping, or of the ping that this message acknowledges.
-    ping: u64,
+    ping_sent_at: u64,
 }
 
 struct Node {
     machine: Option<Membership>,
-    run: u32,
+    incarnation: u32,
     offset: u64,
     rate: u64,
-    asleep: u64,
-    has_slept: bool,
+    paused_until: u64,
+    has_paused: bool,
     leaving: Option<LeaveState>,
     inbox: Vec<InFlightMessage>,
     claims: BTreeMap<NodeId, Claim>,
@@ -85,7 +85,7 @@ struct Node {
 /// The state of an incarnation that is leaving.
 struct LeaveState {
     /// The start of the leave, on the node's own clock.
-    at: Time,
+    started_at: Time,
     /// The nodes that it considers alive, each with the incarnation that it has recorded.
     recipients: Vec<(usize, u32)>,
 }
@@ -97,11 +97,11 @@ pub(crate) struct Cluster {
     size: Size,
     now: u64,
     nodes: Vec<Node>,
-    flights: BTreeMap<(u64, u64), InFlightMessage>,
+    in_flight: BTreeMap<(u64, u64), InFlightMessage>,
     sequence: u64,
     cuts: BTreeSet<(usize, usize)>,
     /// The incarnations that were instructed to leave.
-    leavers: BTreeSet<Incarnation>,
+    leaving_incarnations: BTreeSet<Incarnation>,
     pub(crate) counts: Counts,
     traced: bool,
 }
@@ -127,11 +127,11 @@ impl Cluster {
         let mut rng = Rng::new(seed);
         let node = |rng: &mut Rng| Node {
             machine: None,
-            run: 0,
+            incarnation: 0,
             offset: rng.below(1_000_000) as u64,
             rate: MILLION - faults.skew as u64 + rng.below(2 * faults.skew + 1) as u64,
-            asleep: 0,
-            has_slept: false,
+            paused_until: 0,
+            has_paused: false,
             leaving: None,
             inbox: vec![],
             claims: BTreeMap::new(),
@@ -143,15 +143,15 @@ impl Cluster {
             size,
             now: 0,
             nodes,
-            flights: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             sequence: 0,
             cuts: faults.cut.into_iter().collect(),
-            leavers: BTreeSet::new(),
+            leaving_incarnations: BTreeSet::new(),
             counts: Counts::default(),
             traced,
         };
         cluster.trace(format_args!("{size:?} {faults:?}"));
-        (0..size.nodes).for_each(|at| cluster.start(at));
+        (0..size.nodes).for_each(|node_index| cluster.start(node_index));
         cluster
     }
 
@@ -164,31 +164,31 @@ impl Cluster {
     // Fault injection.
 
     fn inject_faults(&mut self) {
-        for at in 0..self.nodes.len() {
-            let may_sleep = self.faults.sleeper.is_none_or(|sleeper| sleeper == at);
-            if may_sleep && self.rng.chance(self.faults.sleeps) {
+        for node_index in 0..self.nodes.len() {
+            let may_pause = self.faults.pausing_node.is_none_or(|pausing_node| pausing_node == node_index);
+            if may_pause && self.rng.chance(self.faults.pauses) {
                 let max_millis = if self.rng.chance(300) { 20_000 } else { 2_000 };
-                self.sleep(at, max_millis);
+                self.pause(node_index, max_millis);
             }
-            if self.nodes[at].machine.is_none() {
+            if self.nodes[node_index].machine.is_none() {
                 if self.rng.chance(100) {
-                    self.start(at);
+                    self.start(node_index);
                 }
             } else if self.rng.chance(self.faults.crashes) {
-                self.crash(at);
+                self.crash(node_index);
             } else if self.rng.chance(self.faults.leaves) {
-                self.leave(at);
+                self.leave(node_index);
             }
         }
         if self.rng.chance(self.faults.cuts) {
-            self.cut();
+            self.cut_random_links();
         } else if self.rng.chance(self.faults.cuts) {
             let cut: Vec<(usize, usize)> = self.cuts.iter().copied().collect();
             self.cuts = cut.into_iter().filter(|_| self.rng.chance(500)).collect();
         }
     }
 
-    fn cut(&mut self) {
+    fn cut_random_links(&mut self) {
         let n = self.nodes.len();
         let (from, to) = (self.rng.below(n), self.rng.below(n));
         match self.rng.below(4) {
@@ -198,108 +198,110 @@ impl Cluster {
             2 => self.cuts.extend((0..n).map(|to| (from, to))),
             // Split the cluster into two partitions.
             _ => {
-                let half: Vec<bool> = (0..n).map(|_| self.rng.chance(500)).collect();
+                let partition: Vec<bool> = (0..n).map(|_| self.rng.chance(500)).collect();
                 let pairs = (0..n).flat_map(|a| (0..n).map(move |b| (a, b)));
-                self.cuts.extend(pairs.filter(|(a, b)| half[*a] != half[*b]));
+                self.cuts.extend(pairs.filter(|(a, b)| partition[*a] != partition[*b]));
             }
         }
         let cuts = self.cuts.len();
         self.trace(format_args!("CUT, {cuts} links are now cut"));
     }
 
-    fn leave(&mut self, at: usize) {
-        let (local, node) = (self.local(at), &self.nodes[at]);
-        let Some(machine) = node.machine.as_ref().filter(|_| node.asleep <= self.now) else { return };
+    fn leave(&mut self, node_index: usize) {
+        let (local, node) = (self.local_time(node_index), &self.nodes[node_index]);
+        let Some(machine) = node.machine.as_ref().filter(|_| node.paused_until <= self.now) else { return };
         if node.leaving.is_none() {
-            let claim = |n: usize| machine.claim(id(n)).filter(|claim| n != at && !is_gone(claim.state()));
-            let recipients = (0..self.nodes.len()).filter_map(|n| Some((n, claim(n)?.run))).collect();
-            self.leavers.insert(Incarnation { node: id(at), run: node.run });
-            self.nodes[at].leaving = Some(LeaveState { at: local, recipients });
+            let claim =
+                |n: usize| machine.claim(id(n)).filter(|claim| n != node_index && !is_down_or_left(claim.state()));
+            let recipients = (0..self.nodes.len()).filter_map(|n| Some((n, claim(n)?.incarnation))).collect();
+            self.leaving_incarnations.insert(Incarnation { node: id(node_index), number: node.incarnation });
+            self.nodes[node_index].leaving = Some(LeaveState { started_at: local, recipients });
         }
-        self.trace(format_args!("LEAVE {}", id(at)));
-        self.step(at, Input::Leave);
+        self.trace(format_args!("LEAVE {}", id(node_index)));
+        self.step(node_index, Input::Leave);
     }
 
-    fn sleep(&mut self, at: usize, max_millis: usize) {
-        let node = &mut self.nodes[at];
-        node.asleep = node.asleep.max(self.now + self.rng.below(max_millis) as u64);
-        node.has_slept = true;
-        let until = node.asleep;
-        self.trace(format_args!("PAUSE {} until {until}", id(at)));
+    fn pause(&mut self, node_index: usize, max_millis: usize) {
+        let node = &mut self.nodes[node_index];
+        node.paused_until = node.paused_until.max(self.now + self.rng.below(max_millis) as u64);
+        node.has_paused = true;
+        let until = node.paused_until;
+        self.trace(format_args!("PAUSE {} until {until}", id(node_index)));
     }
 
-    pub(crate) fn crash(&mut self, at: usize) {
-        self.trace(format_args!("CRASH {}", id(at)));
-        self.nodes[at].machine = None;
-        self.nodes[at].inbox.clear();
-        if self.faults.refusing {
+    pub(crate) fn crash(&mut self, node_index: usize) {
+        self.trace(format_args!("CRASH {}", id(node_index)));
+        self.nodes[node_index].machine = None;
+        self.nodes[node_index].inbox.clear();
+        if self.faults.refuses_connections {
             // The host closes the connections and refuses the peers' attempts to reconnect.
-            (0..self.nodes.len()).for_each(|other| self.step(other, Input::ConnectionRefused(id(at))));
+            (0..self.nodes.len()).for_each(|other| self.step(other, Input::ConnectionRefused(id(node_index))));
         }
     }
 
-    fn start(&mut self, at: usize) {
+    fn start(&mut self, node_index: usize) {
         let seeds: Vec<Address> = (0..self.nodes.len()).map(address).collect();
-        let (options, local) = (self.size.options, self.local(at));
-        let node = &mut self.nodes[at];
-        node.run += 1;
+        let (options, local) = (self.size.options, self.local_time(node_index));
+        let node = &mut self.nodes[node_index];
+        node.incarnation += 1;
         node.leaving = None;
         // End the previous incarnation's pause, or the new one would miss its seed addresses.
-        node.asleep = node.asleep.min(self.now);
+        node.paused_until = node.paused_until.min(self.now);
         node.claims.clear();
-        let me = Incarnation { node: id(at), run: node.run };
-        node.machine = Some(Membership::begin(local, options, CLUSTER, me, address(at), 0));
-        self.counts.restarts += u64::from(me.run > 1);
-        self.trace(format_args!("START {}-{}", me.node, me.run));
+        let me = Incarnation { node: id(node_index), number: node.incarnation };
+        node.machine = Some(Membership::begin(local, options, CLUSTER, me, address(node_index), 0));
+        self.counts.restarts += u64::from(me.number > 1);
+        self.trace(format_args!("START {}-{}", me.node, me.number));
         // Every node has the first node as a seed, and some have others too.
         let seeds = seeds.into_iter().enumerate().filter(|(seed, _)| *seed == 0 || self.rng.chance(300));
         let seeds = seeds.map(|(_, seed)| seed).collect();
-        self.step(at, Input::Join(seeds));
+        self.step(node_index, Input::Join(seeds));
     }
 
     fn heal(&mut self) {
         self.trace(format_args!("HEAL"));
         self.cuts.clear();
-        let Faults { skew, refusing, .. } = self.faults;
-        self.faults = Faults { skew, refusing, ..Faults::default() };
-        for at in 0..self.nodes.len() {
-            self.nodes[at].asleep = self.nodes[at].asleep.min(self.now);
+        let Faults { skew, refuses_connections, .. } = self.faults;
+        self.faults = Faults { skew, refuses_connections, ..Faults::default() };
+        for node_index in 0..self.nodes.len() {
+            self.nodes[node_index].paused_until = self.nodes[node_index].paused_until.min(self.now);
             // Stopped nodes may restart. The first one always does, because it is every node's seed.
-            if self.nodes[at].machine.is_none() && (at == 0 || self.rng.chance(500)) {
-                self.start(at);
+            if self.nodes[node_index].machine.is_none() && (node_index == 0 || self.rng.chance(500)) {
+                self.start(node_index);
             }
         }
     }
 
     // Time.
 
-    fn local(&self, at: usize) -> Time {
-        let node = &self.nodes[at];
+    fn local_time(&self, node_index: usize) -> Time {
+        let node = &self.nodes[node_index];
         Time(node.offset + self.now * node.rate / MILLION)
     }
 
     /// Returns the time at which a node must wake up if no message arrives.
-    fn next_wakeup(&self, at: usize) -> Option<u64> {
-        let node = &self.nodes[at];
-        let alarm = node.machine.as_ref()?.wake_at()?;
-        let alarm = ((alarm.0.saturating_sub(node.offset)) * MILLION).div_ceil(node.rate);
-        let inbox = if node.inbox.is_empty() { u64::MAX } else { node.asleep };
-        Some(alarm.max(node.asleep).min(inbox).max(self.now))
+    fn next_wakeup(&self, node_index: usize) -> Option<u64> {
+        let node = &self.nodes[node_index];
+        let wake_time = node.machine.as_ref()?.wake_at()?;
+        let wake_time = ((wake_time.0.saturating_sub(node.offset)) * MILLION).div_ceil(node.rate);
+        let inbox = if node.inbox.is_empty() { u64::MAX } else { node.paused_until };
+        Some(wake_time.max(node.paused_until).min(inbox).max(self.now))
     }
 
     pub(crate) fn advance(&mut self, millis: u64) {
         let end = self.now + millis;
         loop {
-            let node = (0..self.nodes.len()).filter_map(|at| Some((self.next_wakeup(at)?, at))).min();
-            let flight = self.flights.first_key_value().map(|(key, _)| key.0);
+            let node =
+                (0..self.nodes.len()).filter_map(|node_index| Some((self.next_wakeup(node_index)?, node_index))).min();
+            let flight = self.in_flight.first_key_value().map(|(key, _)| key.0);
             match (node, flight) {
-                (Some((time, at)), flight) if time <= end && flight.is_none_or(|flight| time <= flight) => {
+                (Some((time, node_index)), flight) if time <= end && flight.is_none_or(|flight| time <= flight) => {
                     self.now = time;
-                    self.wake(at);
+                    self.wake(node_index);
                 }
                 (_, Some(time)) if time <= end => {
                     self.now = time.max(self.now);
-                    if let Some((_, flight)) = self.flights.pop_first() {
+                    if let Some((_, flight)) = self.in_flight.pop_first() {
                         self.deliver(flight);
                     }
                 }
@@ -310,101 +312,104 @@ impl Cluster {
     }
 
     /// Wakes a node for a timer or after a pause. Queued messages are delivered before or after the tick, at random.
-    fn wake(&mut self, at: usize) {
+    fn wake(&mut self, node_index: usize) {
         let clock_first = self.rng.chance(500);
         if clock_first {
-            self.step(at, Input::Tick);
+            self.step(node_index, Input::Tick);
         }
-        for flight in std::mem::take(&mut self.nodes[at].inbox) {
+        for flight in std::mem::take(&mut self.nodes[node_index].inbox) {
             self.deliver(flight);
         }
-        self.step(at, Input::Tick);
+        self.step(node_index, Input::Tick);
     }
 
     fn deliver(&mut self, flight: InFlightMessage) {
-        let at = flight.to;
-        let node = &mut self.nodes[at];
+        let node_index = flight.to;
+        let node = &mut self.nodes[node_index];
         if node.machine.is_none() {
             return;
         }
-        if node.asleep > self.now {
+        if node.paused_until > self.now {
             node.inbox.push(flight);
             return;
         }
-        let InFlightMessage { message, ping, .. } = flight;
-        self.trace(format_args!("{} -> {}: {message}", message.from.node, id(at)));
+        let InFlightMessage { message, ping_sent_at, .. } = flight;
+        self.trace(format_args!("{} -> {}: {message}", message.from.node, id(node_index)));
         self.counts.messages += 1;
         if let Body::Ack(_) = message.body {
-            let trip = Duration::from_millis(self.now - ping);
-            self.step_answering(at, Input::RoundTrip(message.from.node, trip), ping);
+            let round_trip = Duration::from_millis(self.now - ping_sent_at);
+            self.step_with_ping_time(node_index, Input::RoundTrip(message.from.node, round_trip), ping_sent_at);
         }
-        self.step_answering(at, Input::Received(message), ping);
+        self.step_with_ping_time(node_index, Input::Received(message), ping_sent_at);
     }
 
-    fn step(&mut self, at: usize, input: Input) {
+    fn step(&mut self, node_index: usize, input: Input) {
         let now = self.now;
-        self.step_answering(at, input, now);
+        self.step_with_ping_time(node_index, input, now);
     }
 
-    fn step_answering(&mut self, at: usize, input: Input, ping: u64) {
-        let local = self.local(at);
-        let asleep = self.nodes[at].asleep > self.now;
-        let Some(machine) = self.nodes[at].machine.as_mut().filter(|_| !asleep) else { return };
+    fn step_with_ping_time(&mut self, node_index: usize, input: Input, ping_sent_at: u64) {
+        let local = self.local_time(node_index);
+        let is_paused = self.nodes[node_index].paused_until > self.now;
+        let Some(machine) = self.nodes[node_index].machine.as_mut().filter(|_| !is_paused) else { return };
         let effects = machine.step(local, input);
         for effect in effects {
             match effect {
                 Effect::Send(to, message) => {
-                    let ping = if matches!(message.body, Body::Ack(_)) { ping } else { self.now };
-                    self.send(at, &to, message, ping);
+                    let ping_sent_at = if matches!(message.body, Body::Ack(_)) { ping_sent_at } else { self.now };
+                    self.send(node_index, &to, message, ping_sent_at);
                 }
-                Effect::Changed(run, state) => self.changed(at, run, state),
+                Effect::Changed(incarnation, state) => self.on_state_changed(node_index, incarnation, state),
                 Effect::Paused(_) => self.counts.pauses += 1,
                 Effect::Terminated => {
-                    self.trace(format_args!("TERMINATE {}", id(at)));
-                    self.check_goodbye(at, local);
-                    self.nodes[at].machine = None;
+                    self.trace(format_args!("TERMINATE {}", id(node_index)));
+                    self.check_leave_was_recorded(node_index, local);
+                    self.nodes[node_index].machine = None;
                 }
                 // Rejections only affect messages to or from earlier incarnations, because there is no other cluster.
                 Effect::Rejected(..) | Effect::RejectedBy(..) => {}
             }
         }
-        self.check(at);
+        self.check_claims(node_index);
     }
 
-    fn send(&mut self, from: usize, to: &Address, message: Message, ping: u64) {
+    fn send(&mut self, from: usize, to: &Address, message: Message, ping_sent_at: u64) {
         if let Body::Ping(heartbeat) | Body::Ack(heartbeat) = &message.body {
             assert!(heartbeat.gossip.len() <= MAX_UPDATES, "{} updates in a message", heartbeat.gossip.len());
         }
-        let Some(to) = (0..self.nodes.len()).find(|at| address(*at) == *to) else { panic!("no node at {to}") };
+        let Some(to) = (0..self.nodes.len()).find(|node_index| address(*node_index) == *to) else {
+            panic!("no node at {to}")
+        };
         if self.cuts.contains(&(from, to)) || self.rng.chance(self.faults.loss) {
             return;
         }
-        if self.faults.refusing && self.nodes[to].machine.is_none() {
+        if self.faults.refuses_connections && self.nodes[to].machine.is_none() {
             self.step(from, Input::ConnectionRefused(id(to)));
             return;
         }
         let copies = 1 + usize::from(self.rng.chance(self.faults.duplicates));
         for _ in 0..copies {
-            let max_millis = if self.rng.chance(self.faults.slow) { 3000 } else { 20 };
+            let max_millis = if self.rng.chance(self.faults.delays) { 3000 } else { 20 };
             let arrival = self.now + 1 + self.rng.below(max_millis) as u64;
             self.sequence += 1;
-            self.flights.insert((arrival, self.sequence), InFlightMessage { to, message: message.clone(), ping });
+            self.in_flight
+                .insert((arrival, self.sequence), InFlightMessage { to, message: message.clone(), ping_sent_at });
         }
     }
 }
 
-fn id(at: usize) -> NodeId {
-    NodeId(at as u16 + 1)
+fn id(node_index: usize) -> NodeId {
+    NodeId(node_index as u16 + 1)
 }
 
-fn address(at: usize) -> Address {
-    Address(format!("n{}", at + 1))
+fn address(node_index: usize) -> Address {
+    Address(format!("n{}", node_index + 1))
 }
 
-fn is_gone(state: State) -> bool {
+fn is_down_or_left(state: State) -> bool {
     matches!(state, State::Down | State::Left)
 }
 
-fn is_bad(state: State) -> bool {
+fn is_suspect_or_down(state: State) -> bool {
     matches!(state, State::Suspect | State::Down)
 }

@@ -27,12 +27,12 @@ pub(crate) struct Faults {
     pub(crate) loss: usize,
     pub(crate) duplicates: usize,
     /// Probability that a message or the application of an entry is delayed by up to 10 s.
-    pub(crate) slow: usize,
-    pub(crate) sleeps: usize,
+    pub(crate) delays: usize,
+    pub(crate) pauses: usize,
     pub(crate) crashes: usize,
     pub(crate) handovers: usize,
     /// Probability of losing the majority for up to 10 s.
-    pub(crate) stops: usize,
+    pub(crate) majority_losses: usize,
     /// Maximum error of clock rates, in parts per million.
     pub(crate) skew: u64,
     pub(crate) bug: InjectedBug,
@@ -41,11 +41,11 @@ pub(crate) struct Faults {
 /// A deliberately injected bug, used to verify that the checks detect it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum InjectedBug {
-    Nothing,
+    None,
     /// The register accepts any proposal for a later epoch or renewal.
-    Register,
+    NoCompareAndSet,
     /// The fences admit every epoch.
-    Fences,
+    NoFencing,
 }
 
 /// Statistics of a simulation run.
@@ -53,18 +53,18 @@ pub(crate) enum InjectedBug {
 pub(crate) struct Counts {
     pub(crate) epochs: u64,
     pub(crate) renewals: u64,
-    pub(crate) begun: u64,
+    pub(crate) terms_begun: u64,
     pub(crate) handed_over: u64,
-    pub(crate) done: u64,
+    pub(crate) actions_applied: u64,
     pub(crate) fenced: u64,
 }
 
 pub(super) struct Node {
     machine: Option<Holder>,
-    run: u32,
+    incarnation: u32,
     offset: u64,
     rate: u64,
-    asleep: u64,
+    paused_until: u64,
     /// The number of register log entries that the node has applied durably.
     applied: usize,
     /// Events that arrived while the node was paused.
@@ -80,7 +80,7 @@ enum Event {
     /// An input reaches an incarnation of a node.
     Input(usize, u32, DelayedInput),
     /// A holder's action reaches a resource.
-    Act(usize, u64),
+    Action(usize, u64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -101,7 +101,7 @@ pub(crate) struct HolderSimulation {
     register: Option<Register>,
     log: Vec<Register>,
     /// The time until which there is no majority.
-    stopped: u64,
+    no_majority_until: u64,
     leases: Vec<Option<Lease>>,
     /// For each epoch, the latest time until which nodes authorized by its holder may act.
     authorized_until: BTreeMap<u64, u64>,
@@ -127,14 +127,14 @@ impl HolderSimulation {
         let lease = self.options.lease.as_millis() as u64;
         let wait = self.options.takeover_wait().as_millis() as u64;
         self.advance(10_000 + (wait + lease * (self.nodes.len() as u64 + 2)) * 11 / 10);
-        self.check_held();
+        self.check_one_holder();
     }
 
     pub(crate) fn new(seed: u64, faults: Faults, options: Options, traced: bool) -> HolderSimulation {
         let mut rng = Rng::new(seed);
         let node = |rng: &mut Rng| Node {
             machine: None,
-            run: 0,
+            incarnation: 0,
             offset: rng.below(1_000_000) as u64,
             // Favor the extreme rates, which are most likely to expose bugs.
             rate: match rng.below(4) {
@@ -142,7 +142,7 @@ impl HolderSimulation {
                 1 => MILLION + faults.skew,
                 _ => MILLION - faults.skew + rng.below(2 * faults.skew as usize + 1) as u64,
             },
-            asleep: 0,
+            paused_until: 0,
             applied: 0,
             inbox: vec![],
         };
@@ -157,7 +157,7 @@ impl HolderSimulation {
             sequence: 0,
             register: None,
             log: vec![],
-            stopped: 0,
+            no_majority_until: 0,
             leases: vec![None; faults.nodes],
             authorized_until: BTreeMap::new(),
             holders: BTreeMap::new(),
@@ -166,7 +166,7 @@ impl HolderSimulation {
             traced,
         };
         simulation.trace(format_args!("{faults:?}"));
-        (0..faults.nodes).for_each(|at| simulation.start(at));
+        (0..faults.nodes).for_each(|node_index| simulation.start(node_index));
         simulation
     }
 
@@ -179,96 +179,106 @@ impl HolderSimulation {
     // Fault injection.
 
     fn inject_faults(&mut self) {
-        for at in 0..self.nodes.len() {
-            if self.rng.chance(self.faults.sleeps) {
+        for node_index in 0..self.nodes.len() {
+            if self.rng.chance(self.faults.pauses) {
                 let until = self.now + self.rng.below(8000) as u64;
-                self.nodes[at].asleep = until.max(self.nodes[at].asleep);
-                self.trace(format_args!("PAUSE {} until {until}", id(at)));
+                self.nodes[node_index].paused_until = until.max(self.nodes[node_index].paused_until);
+                self.trace(format_args!("PAUSE {} until {until}", id(node_index)));
             }
-            if self.nodes[at].machine.is_none() {
+            if self.nodes[node_index].machine.is_none() {
                 if self.rng.chance(100) {
-                    self.start(at);
+                    self.start(node_index);
                 }
             } else if self.rng.chance(self.faults.crashes) {
-                self.trace(format_args!("CRASH {}", id(at)));
-                let node = &mut self.nodes[at];
+                self.trace(format_args!("CRASH {}", id(node_index)));
+                let node = &mut self.nodes[node_index];
                 node.machine = None;
                 node.inbox.retain(|event| matches!(event, Event::Entry(_)));
-                self.leases[at] = None;
+                self.leases[node_index] = None;
             }
             if self.rng.chance(self.faults.handovers) {
                 let to = self.rng.below(self.nodes.len());
                 let successor = self.incarnation_of(to);
-                self.step(at, Input::HandOver(successor));
+                self.step(node_index, Input::HandOver(successor));
             }
             if self.rng.chance(self.faults.handovers)
                 && let Some(epoch) = self.register.map(|register| register.epoch)
             {
-                self.step(at, Input::Interrupted(epoch));
+                self.step(node_index, Input::Interrupted(epoch));
             }
-            self.act(at);
+            self.send_action(node_index);
         }
-        if self.rng.chance(self.faults.stops) {
-            self.stopped = self.now + self.rng.below(10_000) as u64;
-            let stopped = self.stopped;
-            self.trace(format_args!("NO MAJORITY until {stopped}"));
+        if self.rng.chance(self.faults.majority_losses) {
+            self.no_majority_until = self.now + self.rng.below(10_000) as u64;
+            let no_majority_until = self.no_majority_until;
+            self.trace(format_args!("NO MAJORITY until {no_majority_until}"));
         }
     }
 
-    fn start(&mut self, at: usize) {
-        let (local, options) = (self.local(at), self.options);
-        let node = &mut self.nodes[at];
-        node.run += 1;
+    fn start(&mut self, node_index: usize) {
+        let (local, options) = (self.local_time(node_index), self.options);
+        let node = &mut self.nodes[node_index];
+        node.incarnation += 1;
         let register = node.applied.checked_sub(1).map(|last| self.log[last]);
-        let me = Incarnation { node: id(at), run: node.run };
+        let me = Incarnation { node: id(node_index), number: node.incarnation };
         node.machine = Some(Holder::begin(local, options, me, register));
-        self.trace(format_args!("START {}-{}", me.node, me.run));
-        self.step(at, Input::Tick);
+        self.trace(format_args!("START {}-{}", me.node, me.number));
+        self.step(node_index, Input::Tick);
     }
 
     fn heal(&mut self) {
         self.trace(format_args!("HEAL"));
-        let quiet =
-            Faults { loss: 0, duplicates: 0, slow: 0, sleeps: 0, crashes: 0, handovers: 0, stops: 0, ..self.faults };
-        self.faults = quiet;
-        self.stopped = self.now;
-        for at in 0..self.nodes.len() {
-            self.nodes[at].asleep = self.nodes[at].asleep.min(self.now);
-            if self.nodes[at].machine.is_none() {
-                self.start(at);
+        let no_faults = Faults {
+            loss: 0,
+            duplicates: 0,
+            delays: 0,
+            pauses: 0,
+            crashes: 0,
+            handovers: 0,
+            majority_losses: 0,
+            ..self.faults
+        };
+        self.faults = no_faults;
+        self.no_majority_until = self.now;
+        for node_index in 0..self.nodes.len() {
+            self.nodes[node_index].paused_until = self.nodes[node_index].paused_until.min(self.now);
+            if self.nodes[node_index].machine.is_none() {
+                self.start(node_index);
             }
         }
     }
 
     // Time.
 
-    fn local(&self, at: usize) -> Time {
-        let node = &self.nodes[at];
+    fn local_time(&self, node_index: usize) -> Time {
+        let node = &self.nodes[node_index];
         Time(node.offset + self.now * node.rate / MILLION)
     }
 
     /// Returns the earliest real time at which a node's clock shows `local`.
-    fn real_time_of(&self, at: usize, local: Time) -> u64 {
-        let node = &self.nodes[at];
+    fn real_time_of(&self, node_index: usize, local: Time) -> u64 {
+        let node = &self.nodes[node_index];
         (local.0.saturating_sub(node.offset) * MILLION).div_ceil(node.rate)
     }
 
-    fn next_wakeup(&self, at: usize) -> Option<u64> {
-        let node = &self.nodes[at];
-        let alarm = node.machine.as_ref()?.wake_at().map_or(u64::MAX, |alarm| self.real_time_of(at, alarm));
-        let inbox = if node.inbox.is_empty() { u64::MAX } else { node.asleep };
-        Some(alarm.max(node.asleep).min(inbox).max(self.now))
+    fn next_wakeup(&self, node_index: usize) -> Option<u64> {
+        let node = &self.nodes[node_index];
+        let wake_time =
+            node.machine.as_ref()?.wake_at().map_or(u64::MAX, |wake_time| self.real_time_of(node_index, wake_time));
+        let inbox = if node.inbox.is_empty() { u64::MAX } else { node.paused_until };
+        Some(wake_time.max(node.paused_until).min(inbox).max(self.now))
     }
 
     fn advance(&mut self, millis: u64) {
         let end = self.now + millis;
         loop {
-            let node = (0..self.nodes.len()).filter_map(|at| Some((self.next_wakeup(at)?, at))).min();
+            let node =
+                (0..self.nodes.len()).filter_map(|node_index| Some((self.next_wakeup(node_index)?, node_index))).min();
             let event = self.events.first_key_value().map(|(key, _)| key.0);
             match (node, event) {
-                (Some((time, at)), event) if time <= end && event.is_none_or(|event| time <= event) => {
+                (Some((time, node_index)), event) if time <= end && event.is_none_or(|event| time <= event) => {
                     self.now = time;
-                    self.wake(at);
+                    self.wake(node_index);
                 }
                 (_, Some(time)) if time <= end => {
                     self.now = time.max(self.now);
@@ -282,36 +292,38 @@ impl HolderSimulation {
         self.now = end;
     }
 
-    fn wake(&mut self, at: usize) {
+    fn wake(&mut self, node_index: usize) {
         // The node first resumes its interrupted action. Queued events are delivered before or after the tick, at
         // random.
-        self.act(at);
+        self.send_action(node_index);
         if self.rng.chance(500) {
-            self.step(at, Input::Tick);
+            self.step(node_index, Input::Tick);
         }
-        for event in std::mem::take(&mut self.nodes[at].inbox) {
+        for event in std::mem::take(&mut self.nodes[node_index].inbox) {
             self.handle_event(event);
         }
-        self.step(at, Input::Tick);
+        self.step(node_index, Input::Tick);
     }
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Proposal(proposal) if self.now < self.stopped => {
-                let until = self.stopped;
+            Event::Proposal(proposal) if self.now < self.no_majority_until => {
+                let until = self.no_majority_until;
                 if self.rng.chance(500) {
                     self.schedule_at(until, Event::Proposal(proposal));
                 }
             }
             Event::Proposal(proposal) => self.propose(&proposal),
-            Event::Entry(at) if self.nodes[at].asleep > self.now => self.nodes[at].inbox.push(event),
-            Event::Entry(at) => self.apply(at),
-            Event::Input(at, run, delayed) => {
-                if self.nodes[at].run != run || self.nodes[at].machine.is_none() {
+            Event::Entry(node_index) if self.nodes[node_index].paused_until > self.now => {
+                self.nodes[node_index].inbox.push(event)
+            }
+            Event::Entry(node_index) => self.apply(node_index),
+            Event::Input(node_index, incarnation, delayed) => {
+                if self.nodes[node_index].incarnation != incarnation || self.nodes[node_index].machine.is_none() {
                     return;
                 }
-                if self.nodes[at].asleep > self.now {
-                    return self.nodes[at].inbox.push(event);
+                if self.nodes[node_index].paused_until > self.now {
+                    return self.nodes[node_index].inbox.push(event);
                 }
                 let input = match delayed {
                     DelayedInput::Nominated { request_id, nominee, candidacy_delay } => {
@@ -319,43 +331,44 @@ impl HolderSimulation {
                     }
                     DelayedInput::CaughtUp(successor) => Input::CaughtUp(successor),
                 };
-                self.step(at, input);
+                self.step(node_index, input);
             }
-            Event::Act(resource, epoch) => self.apply_action(resource, epoch),
+            Event::Action(resource, epoch) => self.apply_action(resource, epoch),
         }
     }
 
     fn propose(&mut self, proposal: &Proposal) {
-        let before = self.register;
-        let broken = self.faults.bug == InjectedBug::Register
-            && before
-                .is_some_and(|before| (before.epoch, before.renewal) < (proposal.value.epoch, proposal.value.renewal));
-        if broken {
+        let previous = self.register;
+        let skips_compare = self.faults.bug == InjectedBug::NoCompareAndSet
+            && previous.is_some_and(|previous| {
+                (previous.epoch, previous.renewal) < (proposal.value.epoch, proposal.value.renewal)
+            });
+        if skips_compare {
             self.register = Some(proposal.value);
         }
-        if !broken && !Register::compare_and_set(&mut self.register, proposal) {
+        if !skips_compare && !Register::compare_and_set(&mut self.register, proposal) {
             return;
         }
         self.log.push(proposal.value);
         self.trace(format_args!("REGISTER {}", proposal.value));
         let value = proposal.value;
-        if before.is_none_or(|before| before.epoch < value.epoch) {
+        if previous.is_none_or(|previous| previous.epoch < value.epoch) {
             self.counts.epochs += 1;
             self.counts.handed_over += u64::from(value.holder != value.proposed_by);
         } else {
             self.counts.renewals += 1;
         }
-        for at in 0..self.nodes.len() {
-            self.schedule_delayed(Event::Entry(at));
+        for node_index in 0..self.nodes.len() {
+            self.schedule_delayed(Event::Entry(node_index));
         }
     }
 
     /// Applies the next entry in log order, regardless of which entry triggered the event.
-    fn apply(&mut self, at: usize) {
-        let node = &mut self.nodes[at];
+    fn apply(&mut self, node_index: usize) {
+        let node = &mut self.nodes[node_index];
         if let Some(register) = self.log.get(node.applied).copied() {
             node.applied += 1;
-            self.step(at, Input::Applied(register));
+            self.step(node_index, Input::Applied(register));
         }
     }
 
@@ -365,20 +378,20 @@ impl HolderSimulation {
     }
 
     fn schedule_delayed(&mut self, event: Event) {
-        let max_delay = if self.rng.chance(self.faults.slow) { 10_000 } else { 30 };
+        let max_delay = if self.rng.chance(self.faults.delays) { 10_000 } else { 30 };
         let time = self.now + 1 + self.rng.below(max_delay) as u64;
         self.schedule_at(time, event);
     }
 
-    fn step(&mut self, at: usize, input: Input) {
-        let local = self.local(at);
-        let asleep = self.nodes[at].asleep > self.now;
-        let run = self.nodes[at].run;
-        let Some(machine) = self.nodes[at].machine.as_mut().filter(|_| !asleep) else { return };
+    fn step(&mut self, node_index: usize, input: Input) {
+        let local = self.local_time(node_index);
+        let is_paused = self.nodes[node_index].paused_until > self.now;
+        let incarnation = self.nodes[node_index].incarnation;
+        let Some(machine) = self.nodes[node_index].machine.as_mut().filter(|_| !is_paused) else { return };
         let effects = machine.step(local, input);
-        self.check(at);
+        self.check_leases(node_index);
         for effect in effects {
-            self.trace(format_args!("{}: {effect}", id(at)));
+            self.trace(format_args!("{}: {effect}", id(node_index)));
             match effect {
                 Effect::Propose(proposal) => {
                     for _ in 0..1 + usize::from(self.rng.chance(self.faults.duplicates)) {
@@ -387,18 +400,18 @@ impl HolderSimulation {
                         }
                     }
                 }
-                Effect::Begin { .. } => self.counts.begun += 1,
+                Effect::Begin { .. } => self.counts.terms_begun += 1,
                 Effect::Nominate { request_id, excluded } => {
-                    let (nominee, candidacy_delay) = self.nominate(at, &excluded);
+                    let (nominee, candidacy_delay) = self.nominate(node_index, &excluded);
                     self.schedule_delayed(Event::Input(
-                        at,
-                        run,
+                        node_index,
+                        incarnation,
                         DelayedInput::Nominated { request_id, nominee, candidacy_delay },
                     ));
                 }
                 Effect::CatchUp(successor) => {
                     if !self.rng.chance(self.faults.loss) {
-                        self.schedule_delayed(Event::Input(at, run, DelayedInput::CaughtUp(successor)));
+                        self.schedule_delayed(Event::Input(node_index, incarnation, DelayedInput::CaughtUp(successor)));
                     }
                 }
                 Effect::Stop { .. } | Effect::HandOverFailed(_) => {}
@@ -407,18 +420,18 @@ impl HolderSimulation {
     }
 
     /// Makes a nomination from this node's view of its peers, which may be wrong.
-    fn nominate(&mut self, at: usize, excluded: &BTreeSet<NodeId>) -> (Option<NodeId>, Option<Duration>) {
+    fn nominate(&mut self, node_index: usize, excluded: &BTreeSet<NodeId>) -> (Option<NodeId>, Option<Duration>) {
         let mut candidates = vec![];
         for (n, node) in self.nodes.iter().enumerate() {
-            let wrong = self.faults.loss > 0 && self.rng.chance(100);
+            let is_misjudged = self.faults.loss > 0 && self.rng.chance(100);
             candidates.push(Candidate {
                 node: id(n),
-                state: if node.machine.is_some() != wrong { State::Alive } else { State::Down },
+                state: if node.machine.is_some() != is_misjudged { State::Alive } else { State::Down },
                 position: Position::default(),
                 uptime: Duration::ZERO,
-                crashes: node.run.saturating_sub(1),
+                crashes: node.incarnation.saturating_sub(1),
                 round_trips: BTreeMap::new(),
-                apply: Duration::from_micros(100),
+                apply_time: Duration::from_micros(100),
                 load: 0,
             });
         }
@@ -428,30 +441,30 @@ impl HolderSimulation {
             incumbent: None,
             excluded,
             quorum: self.nodes.len() / 2 + 1,
-            random: self.rng.below(usize::MAX) as u64,
+            random_seed: self.rng.below(usize::MAX) as u64,
             timeouts: (Duration::from_millis(150), Duration::from_millis(300)),
             margin: 20,
         });
-        (nomination.nominee(), nomination.candidacy_delay(id(at)))
+        (nomination.nominee(), nomination.candidacy_delay(id(node_index)))
     }
 
     /// Checks whether the node is the holder and, if so, sends an action that arrives after an arbitrary delay.
-    fn act(&mut self, at: usize) {
-        let local = self.local(at);
-        let asleep = self.nodes[at].asleep > self.now;
-        let Some(machine) = self.nodes[at].machine.as_ref().filter(|_| !asleep) else { return };
+    fn send_action(&mut self, node_index: usize) {
+        let local = self.local_time(node_index);
+        let is_paused = self.nodes[node_index].paused_until > self.now;
+        let Some(machine) = self.nodes[node_index].machine.as_ref().filter(|_| !is_paused) else { return };
         if let Some(epoch) = machine.held_epoch(local) {
-            self.check_acting(at);
+            self.check_acting(node_index);
             let resource = self.rng.below(self.fences.len());
-            self.schedule_delayed(Event::Act(resource, epoch));
+            self.schedule_delayed(Event::Action(resource, epoch));
         }
     }
 
-    fn incarnation_of(&self, at: usize) -> Incarnation {
-        Incarnation { node: id(at), run: self.nodes[at].run }
+    fn incarnation_of(&self, node_index: usize) -> Incarnation {
+        Incarnation { node: id(node_index), number: self.nodes[node_index].incarnation }
     }
 }
 
-fn id(at: usize) -> NodeId {
-    NodeId(at as u16 + 1)
+fn id(node_index: usize) -> NodeId {
+    NodeId(node_index as u16 + 1)
 }

@@ -22,15 +22,15 @@ pub(crate) fn ensure(holds: bool, message: impl FnOnce() -> String) -> Result<()
 }
 
 impl Oracle {
-    pub(crate) fn adopted(&mut self, epoch: Epoch, log: Vec<Epoch>) -> Result<(), String> {
+    pub(crate) fn record_adoption(&mut self, epoch: Epoch, log: Vec<Epoch>) -> Result<(), String> {
         for (earlier, (other, committed)) in self.logs.range(..epoch) {
-            ensure(log.starts_with(&other[..*committed]), || lost(*earlier, epoch))?;
+            ensure(log.starts_with(&other[..*committed]), || lost_batch_message(*earlier, epoch))?;
         }
         self.logs.insert(epoch, (log, 0));
         Ok(())
     }
 
-    pub(crate) fn proposed(&mut self, epoch: Epoch, index: Index) -> Result<(), String> {
+    pub(crate) fn record_proposal(&mut self, epoch: Epoch, index: Index) -> Result<(), String> {
         let (log, _) = self.logs.get_mut(&epoch).ok_or("a batch was proposed before a log was adopted")?;
         log.push(epoch);
         ensure(log.len() as Index == index, || format!("driver {epoch} proposes {index} as batch {}", log.len()))
@@ -38,13 +38,13 @@ impl Oracle {
 
     pub(crate) fn record_commit(&mut self, epoch: Epoch, through: Index) -> Result<(), String> {
         let through = through as usize;
-        let Some((_, committed)) = self.logs.get_mut(&epoch).filter(|(_, known)| *known < through) else {
+        let Some((_, committed)) = self.logs.get_mut(&epoch).filter(|(_, previous)| *previous < through) else {
             return Ok(());
         };
         *committed = through;
         let batches = self.logs[&epoch].0.get(..through).ok_or("more batches are committed than were proposed")?;
         for (later, (other, _)) in self.logs.range(epoch + 1..) {
-            ensure(other.starts_with(batches), || lost(epoch, *later))?;
+            ensure(other.starts_with(batches), || lost_batch_message(epoch, *later))?;
         }
         ensure(batches.iter().zip(&self.committed).all(|(a, b)| a == b), || "a committed batch has changed".into())?;
         self.committed.extend(batches.iter().skip(self.committed.len()));
@@ -68,71 +68,73 @@ impl Oracle {
     }
 }
 
-fn lost(committer: Epoch, adopter: Epoch) -> String {
+fn lost_batch_message(committer: Epoch, adopter: Epoch) -> String {
     format!(
         "a committed batch is lost: driver {adopter} adopted a log that lacks a batch committed by driver {committer}"
     )
 }
 
 impl GroupSimulation {
-    pub(super) fn execute_request(&mut self, member: usize, order: &SentRequest) -> Result<MemberResponse, String> {
-        let response = self.members[member].execute(order, self.faults.bug);
-        let promise = &mut self.record.promises[member];
+    pub(super) fn execute_request(&mut self, member: usize, sent: &SentRequest) -> Result<MemberResponse, String> {
+        let response = self.members[member].execute(sent, self.faults.bug);
+        let promise = &mut self.oracle.promises[member];
         match response {
-            MemberResponse::Sealed(_) => *promise = order.epoch.max(*promise),
+            MemberResponse::Sealed(_) => *promise = sent.epoch.max(*promise),
             MemberResponse::Failed | MemberResponse::Fenced => return Ok(response),
             MemberResponse::Appended(_) | MemberResponse::Done => {}
         }
-        ensure(*promise == order.epoch, || format!("member {member} breaks its promise of {promise}: {order:?}"))?;
-        self.record.check(member, &self.members[member])?;
+        ensure(*promise == sent.epoch, || format!("member {member} breaks its promise of {promise}: {sent:?}"))?;
+        self.oracle.check(member, &self.members[member])?;
         Ok(response)
     }
 
     /// Returns true if the member is a voter and no rebuild of it is pending.
-    pub(super) fn stays_voter(&self, member: usize) -> bool {
+    pub(super) fn is_stable_voter(&self, member: usize) -> bool {
         let other = &self.members[member];
         let mut unfenced = self.runtimes.iter().filter(|runtime| runtime.driver.epoch() >= other.promised);
         other.role == MemberRole::Voter
-            && !other.delayed.iter().any(|order| matches!(order.request, Request::Rebuild(_)))
+            && !other.delayed.iter().any(|sent| matches!(sent.request, Request::Rebuild(_)))
             && !unfenced.any(|runtime| runtime.progress_matches(member, Progress::is_rebuilding))
     }
 
     /// Returns true if the members that satisfy `predicate` form a seal quorum.
-    pub(super) fn can_seal(rule: &QuorumConfig, counts: impl Fn(usize) -> bool) -> bool {
-        rule.members.iter().filter(|member| counts(member.0 as usize)).count() >= rule.seal_quorum()
+    pub(super) fn can_seal(config: &QuorumConfig, predicate: impl Fn(usize) -> bool) -> bool {
+        config.members.iter().filter(|member| predicate(member.0 as usize)).count() >= config.seal_quorum()
     }
 
     /// Checks that another driver could still start after a driver decided to rebuild a voter. The check is waived if
     /// the driver had no alternative or had outdated information.
-    pub(super) fn check_voter_rebuild(&mut self, at: usize, is_unaware: bool) -> Result<(), String> {
+    pub(super) fn check_voter_rebuild(&mut self, driver_index: usize, has_outdated_role: bool) -> Result<(), String> {
         self.counts.voters_rebuilt += 1;
-        let runtime = &self.runtimes[at];
-        let can_seal = |rule| GroupSimulation::can_seal(rule, |member| self.stays_voter(member));
-        if can_seal(&self.stored) && can_seal(&runtime.wanted) {
+        let runtime = &self.runtimes[driver_index];
+        let can_seal = |config| GroupSimulation::can_seal(config, |member| self.is_stable_voter(member));
+        if can_seal(&self.stored_config) && can_seal(&runtime.target_config) {
             return Ok(());
         }
-        let is_mistaken =
-            |member| runtime.progress_matches(member, |p| p.role == MemberRole::Voter) && !self.stays_voter(member);
-        let is_excused = is_unaware
+        let is_outdated =
+            |member| runtime.progress_matches(member, |p| p.role == MemberRole::Voter) && !self.is_stable_voter(member);
+        let is_waived = has_outdated_role
             || !runtime.driver.has_quorum()
             || runtime.driver.epoch() < self.epoch
-            || (0..SITES).any(is_mistaken);
-        ensure(is_excused || can_seal(&self.stored), || "a voter that the next driver needs is being rebuilt".into())?;
-        self.lost_seal_quorum |= is_excused;
+            || (0..SITES).any(is_outdated);
+        ensure(is_waived || can_seal(&self.stored_config), || {
+            "a voter that the next driver needs is being rebuilt".into()
+        })?;
+        self.lost_seal_quorum |= is_waived;
         Ok(())
     }
 
     /// Returns a description of why the group has not converged yet, or `None` if it has.
     pub(super) fn convergence_failure(&self, committed_before: usize) -> Option<String> {
         let driver = &self.runtimes.last()?.driver;
-        let committed = &self.record.committed;
+        let committed = &self.oracle.committed;
         if committed.len() <= committed_before || driver.committed() < driver.last() {
             return Some("the group does not commit".into());
         }
-        if self.stored != self.wanted || *driver.config() != self.wanted {
+        if self.stored_config != self.target_config || *driver.config() != self.target_config {
             return Some("the configuration change did not complete".into());
         }
-        (0..SITES).filter(|id| self.stored.members.contains(&site(*id))).find_map(|id| {
+        (0..SITES).filter(|id| self.stored_config.members.contains(&site(*id))).find_map(|id| {
             let member = &self.members[id];
             if member.role != MemberRole::Voter || member.diverged || member.log != *committed {
                 return Some(format!("member {id} is not a healthy voter with the complete log"));

@@ -91,14 +91,14 @@ impl Member {
     fn seal(&mut self, epoch: Epoch, bug: InjectedBug) -> MemberResponse {
         self.promised = epoch;
         self.delayed.retain(|sent| sent.epoch != epoch);
-        let standing = match (bug, self.role) {
+        let role = match (bug, self.role) {
             (InjectedBug::BlankCounted, MemberRole::Blank) | (InjectedBug::LearnerCounted, MemberRole::Learner) => {
                 MemberRole::Voter
             }
-            (_, standing) => standing,
+            (_, role) => role,
         };
         MemberResponse::Sealed(MemberLog {
-            standing,
+            role,
             history: self.history.clone(),
             trimmed: self.trimmed,
             last: self.last(),

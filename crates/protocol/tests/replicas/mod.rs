@@ -31,12 +31,12 @@ pub(crate) struct Faults {
     pub(crate) cuts: usize,
     pub(crate) crashes: usize,
     pub(crate) wipes: usize,
-    pub(crate) damages: usize,
+    pub(crate) divergences: usize,
     pub(crate) expiries: usize,
     /// Probability of starting a new driver.
-    pub(crate) epochs: usize,
+    pub(crate) new_drivers: usize,
     /// Probability that a new driver has a different target configuration.
-    pub(crate) changes: usize,
+    pub(crate) config_changes: usize,
     pub(crate) bug: InjectedBug,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Faults {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum InjectedBug {
     #[default]
-    Nothing,
+    None,
     /// Batches on t + 1 voters count as committed even without a batch of the driver's epoch.
     OlderEpochsCounted,
     /// A driver starts with only n − t − 1 sealed members.
@@ -112,9 +112,9 @@ pub(crate) struct GroupSimulation {
     runtimes: Vec<Runtime>,
     /// The latest epoch.
     epoch: Epoch,
-    stored: QuorumConfig,
-    wanted: QuorumConfig,
-    record: Oracle,
+    stored_config: QuorumConfig,
+    target_config: QuorumConfig,
+    oracle: Oracle,
     /// True if a driver had to rebuild so many voters that fewer than a seal quorum remained.
     lost_seal_quorum: bool,
     counts: Counts,
@@ -124,7 +124,7 @@ impl GroupSimulation {
     pub(crate) fn new(seed: u64, faults: Faults, is_traced: bool) -> GroupSimulation {
         let mut rng = Rng::new(seed);
         let size = 3 + rng.below(5);
-        let rule = QuorumConfig { members: (0..size).map(site).collect(), failures: 1 + rng.below(size / 2) };
+        let config = QuorumConfig { members: (0..size).map(site).collect(), failures: 1 + rng.below(size / 2) };
         let mut simulation = GroupSimulation {
             rng,
             faults,
@@ -132,9 +132,9 @@ impl GroupSimulation {
             members: std::array::from_fn(|member| if member < size { Member::voter() } else { Member::default() }),
             runtimes: vec![],
             epoch: 0,
-            stored: rule.clone(),
-            wanted: rule,
-            record: Oracle::default(),
+            stored_config: config.clone(),
+            target_config: config,
+            oracle: Oracle::default(),
             lost_seal_quorum: false,
             counts: Counts { runs: 1, ..Counts::default() },
         };
@@ -146,7 +146,7 @@ impl GroupSimulation {
     pub(crate) fn run_with_faults(&mut self) -> Result<(), String> {
         for _ in 0..self.rng.between(500, 3000) {
             self.inject_faults()?;
-            self.work(true)?;
+            self.step_driver(true)?;
         }
         Ok(())
     }
@@ -159,26 +159,26 @@ impl GroupSimulation {
             member.is_down = false;
         }
         for runtime in &mut self.runtimes {
-            runtime.is_asleep = false;
+            runtime.is_paused = false;
             runtime.links.iter_mut().for_each(|link| link.is_cut = false);
         }
-        let before = self.record.committed.len();
+        let committed_before = self.oracle.committed.len();
         let mut problem = String::new();
         for _ in 0..300 {
             // The group must also converge without client traffic.
             let latest = self.runtimes.len() - 1;
             let driver = &self.runtimes[latest].driver;
-            if driver.committed() == 0 || driver.last() <= before as u64 {
+            if driver.committed() == 0 || driver.last() <= committed_before as u64 {
                 self.propose(latest)?;
             }
-            (0..100).try_for_each(|_| self.work(false))?;
-            match self.convergence_failure(before) {
+            (0..100).try_for_each(|_| self.step_driver(false))?;
+            match self.convergence_failure(committed_before) {
                 Some(description) => problem = description,
-                None => return Ok(Counts { committed: self.record.committed.len() as u64, ..self.counts }),
+                None => return Ok(Counts { committed: self.oracle.committed.len() as u64, ..self.counts }),
             }
         }
         let has_voters =
-            GroupSimulation::can_seal(&self.stored, |member| self.members[member].role == MemberRole::Voter);
+            GroupSimulation::can_seal(&self.stored_config, |member| self.members[member].role == MemberRole::Voter);
         if self.lost_seal_quorum && !has_voters {
             return Ok(Counts { quorum_lost: 1, ..self.counts });
         }
@@ -193,59 +193,67 @@ impl GroupSimulation {
     }
 
     /// Executes one step of one driver.
-    fn work(&mut self, has_clients: bool) -> Result<(), String> {
+    fn step_driver(&mut self, has_clients: bool) -> Result<(), String> {
         if self.runtimes.last().is_some_and(|runtime| runtime.driver.is_terminated()) {
             self.start_driver();
         }
         let latest = self.runtimes.len() - 1;
-        let at = if self.rng.chance(600) { latest } else { self.rng.below(latest + 1) };
-        let at = if self.runtimes[at].is_asleep || self.runtimes[at].driver.is_terminated() { latest } else { at };
+        let driver_index = if self.rng.chance(600) { latest } else { self.rng.below(latest + 1) };
+        let driver_index =
+            if self.runtimes[driver_index].is_paused || self.runtimes[driver_index].driver.is_terminated() {
+                latest
+            } else {
+                driver_index
+            };
         let member = loop {
             let member = self.rng.below(SITES);
-            if self.runtimes[at].progress_matches(member, |_| true) {
+            if self.runtimes[driver_index].progress_matches(member, |_| true) {
                 break member;
             }
         };
         match self.rng.below(100) {
-            0..4 if has_clients => self.propose(at),
-            4..8 => self.advance_config_change(at),
-            8..25 => self.apply(at, member),
-            _ => self.advance_exchange(at, member),
+            0..4 if has_clients => self.propose(driver_index),
+            4..8 => self.advance_config_change(driver_index),
+            8..25 => self.apply(driver_index, member),
+            _ => self.advance_exchange(driver_index, member),
         }
     }
 
     /// Starts a new driver. Earlier drivers may keep running.
     fn start_driver(&mut self) {
-        if self.rng.chance(self.faults.changes) {
-            self.wanted = self.random_config();
+        if self.rng.chance(self.faults.config_changes) {
+            self.target_config = self.random_config();
         }
         self.epoch += 1;
-        self.trace(|| format!("driver {} starts with {:?} and targets {:?}", self.epoch, self.stored, self.wanted));
-        let more = usize::from(self.faults.bug == InjectedBug::SealTooSmall);
-        let given = |rule: &QuorumConfig| QuorumConfig { failures: rule.failures + more, ..rule.clone() };
-        let mut runtime = Runtime::new(self.epoch, given(&self.stored), given(&self.wanted));
+        self.trace(|| {
+            format!("driver {} starts with {:?} and targets {:?}", self.epoch, self.stored_config, self.target_config)
+        });
+        let extra_failures = usize::from(self.faults.bug == InjectedBug::SealTooSmall);
+        let with_bug =
+            |config: &QuorumConfig| QuorumConfig { failures: config.failures + extra_failures, ..config.clone() };
+        let mut runtime = Runtime::new(self.epoch, with_bug(&self.stored_config), with_bug(&self.target_config));
         runtime.links.iter_mut().for_each(|link| link.is_cut = self.rng.chance(20 * self.faults.cuts));
         if let Some(earlier) = self.runtimes.last_mut() {
-            earlier.is_asleep = self.faults.epochs > 0 && self.rng.chance(500);
+            earlier.is_paused = self.faults.new_drivers > 0 && self.rng.chance(500);
         }
         self.runtimes.push(runtime);
         if self.runtimes.len() > 3 {
-            let at = self.rng.below(3);
-            self.crash_driver(at);
+            let driver_index = self.rng.below(3);
+            self.crash_driver(driver_index);
         }
     }
 
     /// Crashes a driver. Its requests in flight may still arrive.
-    fn crash_driver(&mut self, at: usize) {
-        for (link, member) in self.runtimes.remove(at).links.into_iter().zip(&mut self.members) {
-            if let Hop::Out(delayed_request) = link.hop {
+    fn crash_driver(&mut self, driver_index: usize) {
+        for (link, member) in self.runtimes.remove(driver_index).links.into_iter().zip(&mut self.members) {
+            if let Hop::RequestInFlight(delayed_request) = link.hop {
                 member.delayed.push(delayed_request);
             }
         }
     }
 
     fn random_config(&mut self) -> QuorumConfig {
-        let mut members = self.stored.members.clone();
+        let mut members = self.stored_config.members.clone();
         for _ in 0..self.rng.below(5) {
             let member = site(self.rng.below(SITES));
             if members.contains(&member) && members.len() > 3 {
@@ -258,10 +266,10 @@ impl GroupSimulation {
     }
 
     fn inject_faults(&mut self) -> Result<(), String> {
-        let (at, member) = (self.rng.below(self.runtimes.len()), self.rng.below(SITES));
-        let Faults { cuts, crashes, wipes, damages, expiries, epochs, .. } = self.faults;
-        let runtime = &mut self.runtimes[at];
-        runtime.is_asleep &= !self.rng.chance(10);
+        let (driver_index, member) = (self.rng.below(self.runtimes.len()), self.rng.below(SITES));
+        let Faults { cuts, crashes, wipes, divergences, expiries, new_drivers, .. } = self.faults;
+        let runtime = &mut self.runtimes[driver_index];
+        runtime.is_paused &= !self.rng.chance(10);
         let link = &mut runtime.links[member];
         link.is_cut ^= self.rng.chance(if link.is_cut { 40 } else { cuts });
         if self.rng.chance(expiries) {
@@ -275,11 +283,11 @@ impl GroupSimulation {
         if self.rng.chance(wipes) && self.can_lose(member) {
             self.wipe(member);
         }
-        if self.rng.chance(damages) && self.can_lose(member) && !self.members.iter().any(|member| member.diverged) {
+        if self.rng.chance(divergences) && self.can_lose(member) && !self.members.iter().any(|member| member.diverged) {
             self.trace(|| format!("member {member} diverges"));
             self.members[member].diverged = true;
         }
-        if self.rng.chance(epochs) {
+        if self.rng.chance(new_drivers) {
             self.start_driver();
         }
         let target = &mut self.members[member];
@@ -293,14 +301,15 @@ impl GroupSimulation {
 
     /// Returns true if both configurations tolerate the loss of this member.
     fn can_lose(&self, member: usize) -> bool {
-        let is_left = |other: usize| other != member && self.stays_voter(other) && !self.members[other].diverged;
-        GroupSimulation::can_seal(&self.stored, is_left) && GroupSimulation::can_seal(&self.wanted, is_left)
+        let remains = |other: usize| other != member && self.is_stable_voter(other) && !self.members[other].diverged;
+        GroupSimulation::can_seal(&self.stored_config, remains)
+            && GroupSimulation::can_seal(&self.target_config, remains)
     }
 
     fn wipe(&mut self, member: usize) {
         self.trace(|| format!("member {member} loses its data"));
         self.counts.wiped += 1;
-        let promised = std::mem::take(&mut self.record.promises[member]);
+        let promised = std::mem::take(&mut self.oracle.promises[member]);
         while self.runtimes[0].driver.epoch() < promised {
             self.crash_driver(0);
         }

@@ -4,7 +4,7 @@
 //! prepare. `bare` cannot prepare, `log` stores the coordinator's log, and `ledger` cannot prepare but has its own
 //! ledger.
 
-use super::{error, participant, pause, transaction};
+use super::{error, parse_time_step, participant, transaction};
 use atoll_model::ParticipantId;
 use atoll_protocol::Time;
 use atoll_protocol::commit::{BranchAccess, Commit, DecisionStorage, Effect, Input, Options, Participant};
@@ -25,12 +25,12 @@ impl super::Subject for Subject {
         if verb == "gid" {
             return Ok(vec![machine.gid(participant(Some(rest))?).to_string()]);
         }
-        let input = match pause(line) {
+        let input = match parse_time_step(line) {
             Some(pause) => {
                 self.now = self.now + pause;
                 Input::Tick
             }
-            None => input(verb, rest)?,
+            None => parse_input(verb, rest)?,
         };
         Ok(lines(&machine.step(self.now, input)))
     }
@@ -48,7 +48,7 @@ impl Subject {
                 self.machine = Some(machine);
                 Ok(lines(&effects))
             }
-            Err(refusal) => Ok(vec![format!("refused: {refusal}")]),
+            Err(error) => Ok(vec![format!("refused: {error}")]),
         }
     }
 }
@@ -71,15 +71,15 @@ fn parse_participant(word: &str) -> Result<Participant, String> {
     Ok(Participant { id: participant(Some(id))?, access, can_prepare, decision_storage })
 }
 
-fn input(verb: &str, rest: &str) -> Result<Input, String> {
-    let about = |input: fn(ParticipantId) -> Input| participant(Some(rest)).map(input);
+fn parse_input(verb: &str, rest: &str) -> Result<Input, String> {
+    let with_participant = |input: fn(ParticipantId) -> Input| participant(Some(rest)).map(input);
     match (verb, rest) {
-        ("ended", _) => about(Input::Ended),
-        ("prepared", _) => about(Input::Prepared),
-        ("lost", _) => about(Input::Lost),
-        ("committed", _) => about(Input::Committed),
-        ("aborted", _) => about(Input::Aborted),
-        ("missing", _) => about(Input::Missing),
+        ("ended", _) => with_participant(Input::Ended),
+        ("prepared", _) => with_participant(Input::Prepared),
+        ("lost", _) => with_participant(Input::Lost),
+        ("committed", _) => with_participant(Input::Committed),
+        ("aborted", _) => with_participant(Input::Aborted),
+        ("missing", _) => with_participant(Input::Missing),
         ("refused", _) => {
             let (id, reason) = rest.split_once(' ').ok_or("missing error")?;
             Ok(Input::Rejected(participant(Some(id))?, error(reason)?))

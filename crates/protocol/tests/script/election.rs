@@ -12,7 +12,7 @@
 //!   if it had been delayed since epoch 3.
 //! - `+5s` advances the time and fires all timers. `pause 5s` advances the time with the process paused.
 
-use super::{incarnation, parse, pause};
+use super::{incarnation, parse, parse_time_step};
 use atoll_model::NodeId;
 use atoll_protocol::Time;
 use atoll_protocol::election::Fence;
@@ -37,30 +37,30 @@ impl super::Subject for Subject {
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
         match verb {
             "candidate" => {
-                let fresh = candidate(rest)?;
-                self.candidates.retain(|candidate| candidate.node != fresh.node);
-                self.candidates.push(fresh);
+                let new_candidate = parse_candidate(rest)?;
+                self.candidates.retain(|candidate| candidate.node != new_candidate.node);
+                self.candidates.push(new_candidate);
                 return Ok(vec![]);
             }
             "nominate" => return self.nominate(rest),
             "begin" => {
                 let (me, register) = rest.split_once(" with ").unwrap_or((rest, ""));
-                let register = if register.is_empty() { None } else { Some(self::register(register)?) };
+                let register = if register.is_empty() { None } else { Some(parse_register(register)?) };
                 self.machine = Some(Holder::begin(self.now, Options::default(), incarnation(me)?, register));
                 return Ok(vec![]);
             }
             "act" => return self.act(rest),
             _ => {}
         }
-        if let Some(time) = pause(line) {
+        if let Some(time) = parse_time_step(line) {
             return self.advance_to(self.now + time);
         }
         let input = match verb {
             "pause" => {
-                self.now = self.now + pause(&format!("+{rest}")).ok_or("invalid pause duration")?;
+                self.now = self.now + parse_time_step(&format!("+{rest}")).ok_or("invalid pause duration")?;
                 Input::Tick
             }
-            "applied" => Input::Applied(register(rest)?),
+            "applied" => Input::Applied(parse_register(rest)?),
             "taken" => Input::Applied(self.proposed.ok_or("nothing was proposed")?.value),
             "stand" | "nominated" | "nobody" => self.nomination_response(verb, rest)?,
             "handover" => Input::HandOver(incarnation(rest)?),
@@ -99,7 +99,7 @@ impl Subject {
         };
         Ok(match verb {
             "stand" => {
-                let candidacy_delay = Some(time(argument.ok_or("missing delay")?)?);
+                let candidacy_delay = Some(parse_duration(argument.ok_or("missing delay")?)?);
                 Input::Nominated { request_id, nominee: Some(NodeId(1)), candidacy_delay }
             }
             "nominated" => {
@@ -111,8 +111,10 @@ impl Subject {
 
     fn advance_to(&mut self, until: Time) -> Result<Vec<String>, String> {
         let mut out = vec![];
-        while let Some(alarm) = self.machine.as_ref().and_then(Holder::wake_at).filter(|alarm| *alarm <= until) {
-            self.now = alarm.max(self.now);
+        while let Some(wake_time) =
+            self.machine.as_ref().and_then(Holder::wake_at).filter(|wake_time| *wake_time <= until)
+        {
+            self.now = wake_time.max(self.now);
             out.extend(self.step(Input::Tick)?.into_iter().map(|effect| format!("{} {effect}", self.now)));
         }
         self.now = until;
@@ -135,16 +137,18 @@ impl Subject {
         let mut words = rest.split(' ');
         let policy = parse(words.next())?;
         let words: Vec<&str> = words.collect();
-        let of = |name: &str| words.iter().position(|word| *word == name).and_then(|at| words.get(at + 1)).copied();
-        let nodes = of("without").unwrap_or_default().split(',').filter(|word| !word.is_empty());
-        let without = nodes.map(|word| parse(Some(word)).map(NodeId)).collect::<Result<BTreeSet<_>, _>>()?;
+        let value_of = |name: &str| {
+            words.iter().position(|word| *word == name).and_then(|position| words.get(position + 1)).copied()
+        };
+        let nodes = value_of("without").unwrap_or_default().split(',').filter(|word| !word.is_empty());
+        let excluded = nodes.map(|word| parse(Some(word)).map(NodeId)).collect::<Result<BTreeSet<_>, _>>()?;
         let nomination = Nomination::of(&NominationRequest {
             policy,
             candidates: &self.candidates,
-            incumbent: of("sitting").map(|word| parse(Some(word)).map(NodeId)).transpose()?,
-            excluded: &without,
-            quorum: parse(of("quorum").or(Some("2")))?,
-            random: parse(of("random").or(Some("0")))?,
+            incumbent: value_of("sitting").map(|word| parse(Some(word)).map(NodeId)).transpose()?,
+            excluded: &excluded,
+            quorum: parse(value_of("quorum").or(Some("2")))?,
+            random_seed: parse(value_of("random").or(Some("0")))?,
             timeouts: (Duration::from_millis(150), Duration::from_millis(300)),
             margin: 20,
         });
@@ -153,23 +157,24 @@ impl Subject {
 }
 
 /// Parses a register value such as `2.5 of 1-3 by 2-1`.
-fn register(text: &str) -> Result<Register, String> {
-    let (count, holder) = text.split_once(" of ").ok_or("expected epoch.renewal of node-incarnation")?;
-    let (epoch, renewal) = count.split_once('.').ok_or("epoch.renewal")?;
-    let (holder, by) = holder.split_once(" by ").unwrap_or((holder, holder));
+fn parse_register(text: &str) -> Result<Register, String> {
+    let (version, holder) = text.split_once(" of ").ok_or("expected epoch.renewal of node-incarnation")?;
+    let (epoch, renewal) = version.split_once('.').ok_or("epoch.renewal")?;
+    let (holder, proposer) = holder.split_once(" by ").unwrap_or((holder, holder));
     let (epoch, renewal) = (parse(Some(epoch))?, parse(Some(renewal))?);
-    Ok(Register { epoch, holder: incarnation(holder)?, renewal, proposed_by: incarnation(by)? })
+    Ok(Register { epoch, holder: incarnation(holder)?, renewal, proposed_by: incarnation(proposer)? })
 }
 
-fn candidate(text: &str) -> Result<Candidate, String> {
+fn parse_candidate(text: &str) -> Result<Candidate, String> {
     let words: Vec<&str> = text.split(' ').collect();
-    let of = |name: &str| words.iter().position(|word| *word == name).and_then(|at| words.get(at + 1)).copied();
-    let (epoch, index) = of("at").unwrap_or("1.7").split_once('.').ok_or("epoch.index")?;
+    let value_of =
+        |name: &str| words.iter().position(|word| *word == name).and_then(|position| words.get(position + 1)).copied();
+    let (epoch, index) = value_of("at").unwrap_or("1.7").split_once('.').ok_or("epoch.index")?;
     let trip = |text: &str| -> Result<(NodeId, Duration), String> {
         let (node, trip) = text.split_once('=').ok_or("node=time")?;
-        Ok((NodeId(parse(Some(node))?), time(trip)?))
+        Ok((NodeId(parse(Some(node))?), parse_duration(trip)?))
     };
-    let trips = of("trips").unwrap_or_default().split(',').filter(|word| !word.is_empty());
+    let trips = value_of("trips").unwrap_or_default().split(',').filter(|word| !word.is_empty());
     Ok(Candidate {
         node: NodeId(parse(words.first().copied())?),
         state: match words.get(1).copied() {
@@ -179,16 +184,16 @@ fn candidate(text: &str) -> Result<Candidate, String> {
             _ => State::Alive,
         },
         position: Position { epoch: parse(Some(epoch))?, index: parse(Some(index))? },
-        uptime: time(of("up").unwrap_or("1h"))?,
-        crashes: parse(of("crashes").or(Some("0")))?,
+        uptime: parse_duration(value_of("up").unwrap_or("1h"))?,
+        crashes: parse(value_of("crashes").or(Some("0")))?,
         round_trips: trips.map(trip).collect::<Result<BTreeMap<_, _>, _>>()?,
-        apply: time(of("apply").unwrap_or("100us"))?,
-        load: parse(of("load").or(Some("0")))?,
+        apply_time: parse_duration(value_of("apply").unwrap_or("100us"))?,
+        load: parse(value_of("load").or(Some("0")))?,
     })
 }
 
 /// Parses a duration such as `300us`, `2ms`, `3s` or `1h`.
-fn time(text: &str) -> Result<Duration, String> {
+fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(char::is_alphabetic);
     let number: u64 = parse(Some(digits))?;
     match &text[digits.len()..] {

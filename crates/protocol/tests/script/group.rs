@@ -20,39 +20,44 @@ pub(super) struct Subject {
     members: BTreeSet<SiteId>,
     in_flight: BTreeMap<SiteId, Request>,
     /// The driver's state after the previous line, so that only changes are printed.
-    facts: Vec<String>,
+    status_lines: Vec<String>,
 }
 
 impl super::Subject for Subject {
     fn input(&mut self, line: &str) -> Result<Vec<String>, String> {
         let words: Vec<&str> = line.split(' ').collect();
         let mut output = vec![];
-        if let ["begin", epoch, "with", members, "t", failures, wanted @ ..] = &words[..] {
-            let stored = rule(members, failures)?;
-            let wanted =
-                if let ["for", members, "t", failures] = wanted { rule(members, failures)? } else { stored.clone() };
-            let members = &stored.members | &wanted.members;
-            let driver = Some(Driver::new(parse(Some(epoch))?, stored, wanted));
+        if let ["begin", epoch, "with", members, "t", failures, target @ ..] = &words[..] {
+            let stored = parse_config(members, failures)?;
+            let target = if let ["for", members, "t", failures] = target {
+                parse_config(members, failures)?
+            } else {
+                stored.clone()
+            };
+            let members = &stored.members | &target.members;
+            let driver = Some(Driver::new(parse(Some(epoch))?, stored, target));
             *self = Subject { driver, members, ..Subject::default() };
         } else {
             output.extend(self.apply_input(&words)?);
         }
         let driver = self.driver.as_ref().ok_or("the script must start with \"begin\"")?;
-        let facts = facts(driver);
-        output.extend(facts.iter().filter(|fact| !self.facts.contains(fact)).cloned());
-        self.facts = facts;
+        let status = status_lines(driver);
+        output.extend(status.iter().filter(|line| !self.status_lines.contains(line)).cloned());
+        self.status_lines = status;
         let mut requests: Vec<(Request, Vec<SiteId>)> = vec![];
         for member in &self.members {
             let Some(request) = driver.next_request(*member).filter(|_| !self.in_flight.contains_key(member)) else {
                 continue;
             };
             self.in_flight.insert(*member, request.clone());
-            match requests.iter_mut().find(|(same, _)| *same == request) {
+            match requests.iter_mut().find(|(existing, _)| *existing == request) {
                 Some((_, members)) => members.push(*member),
                 None => requests.push((request, vec![*member])),
             }
         }
-        output.extend(requests.iter().map(|(request, members)| format!("{}: {}", list(members), text(request))));
+        output.extend(
+            requests.iter().map(|(request, members)| format!("{}: {}", list(members), format_request(request))),
+        );
         Ok(output)
     }
 
@@ -102,22 +107,22 @@ fn parse_response(request: &Request, words: &[&str]) -> Result<MemberResponse, S
     match (request, words) {
         (_, ["failed"]) => Ok(MemberResponse::Failed),
         (_, ["fenced"]) => Ok(MemberResponse::Fenced),
-        (Request::Seal, ["voter", batches @ ..]) => sealed(MemberRole::Voter, batches),
-        (Request::Seal, ["learner", batches @ ..]) => sealed(MemberRole::Learner, batches),
-        (Request::Seal, ["blank"]) => sealed(MemberRole::Blank, &[]),
+        (Request::Seal, ["voter", batches @ ..]) => sealed_response(MemberRole::Voter, batches),
+        (Request::Seal, ["learner", batches @ ..]) => sealed_response(MemberRole::Learner, batches),
+        (Request::Seal, ["blank"]) => sealed_response(MemberRole::Blank, &[]),
         (Request::Append { first, last }, ["has", index]) => match parse(Some(index))? {
             index if (*first..=*last).contains(&index) => Ok(MemberResponse::Appended(index)),
-            _ => Err(format!("response does not match request \"{}\"", text(request))),
+            _ => Err(format!("response does not match request \"{}\"", format_request(request))),
         },
         (Request::Align { .. } | Request::Trim(_) | Request::Admit | Request::Rebuild(_), ["done"]) => {
             Ok(MemberResponse::Done)
         }
-        _ => Err(format!("response does not match request \"{}\"", text(request))),
+        _ => Err(format!("response does not match request \"{}\"", format_request(request))),
     }
 }
 
-fn sealed(standing: MemberRole, batches: &[&str]) -> Result<MemberResponse, String> {
-    let mut log = MemberLog { standing, history: History::default(), trimmed: 0, last: 0 };
+fn sealed_response(role: MemberRole, batches: &[&str]) -> Result<MemberResponse, String> {
+    let mut log = MemberLog { role, history: History::default(), trimmed: 0, last: 0 };
     for batch in batches {
         if *batch == "|" {
             log.trimmed = log.last;
@@ -132,20 +137,20 @@ fn sealed(standing: MemberRole, batches: &[&str]) -> Result<MemberResponse, Stri
     Ok(MemberResponse::Sealed(log))
 }
 
-fn facts(driver: &Driver) -> Vec<String> {
-    let describe = |rule: &QuorumConfig| format!("{} t {}", list(&rule.members), rule.failures);
-    let facts = [
+fn status_lines(driver: &Driver) -> Vec<String> {
+    let describe = |config: &QuorumConfig| format!("{} t {}", list(&config.members), config.failures);
+    let status = [
         driver.adopted_from().map(|member| format!("adopt the log of {}", member.0)),
         (driver.committed() > 0).then(|| format!("committed {}", driver.committed())),
         (driver.committed() > 0 && !driver.has_quorum()).then(|| "no quorum".into()),
-        driver.wants_batch().then(|| "joint quorum required from the next batch on".into()),
-        driver.config_to_store().map(|rule| format!("store {}", describe(rule))),
+        driver.needs_batch().then(|| "joint quorum required from the next batch on".into()),
+        driver.config_to_store().map(|config| format!("store {}", describe(config))),
         driver.is_terminated().then(|| "over".into()),
     ];
-    facts.into_iter().flatten().collect()
+    status.into_iter().flatten().collect()
 }
 
-fn text(request: &Request) -> String {
+fn format_request(request: &Request) -> String {
     match request {
         Request::Seal => "seal".into(),
         Request::Align { keep, .. } => format!("align, keep {keep}"),
@@ -157,7 +162,7 @@ fn text(request: &Request) -> String {
     }
 }
 
-fn rule(members: &str, failures: &str) -> Result<QuorumConfig, String> {
+fn parse_config(members: &str, failures: &str) -> Result<QuorumConfig, String> {
     Ok(QuorumConfig { members: sites(members)?.into_iter().collect(), failures: parse(Some(failures))? })
 }
 

@@ -15,12 +15,12 @@ use atoll_model::leaderless::{Clock, ReplicaProgress, ReplicaRole, TransferReque
 use atoll_protocol::Time;
 use atoll_protocol::leaderless::{Acks, AllocationStatus, GcTracker, PeerReplica, SyncAction, next_sync_action};
 
-const OWN: SiteId = SiteId(1);
+const LOCAL_SITE: SiteId = SiteId(1);
 
 #[derive(Default)]
 pub(super) struct Subject {
-    own: ReplicaProgress,
-    place: Option<AllocationStatus>,
+    local: ReplicaProgress,
+    status: Option<AllocationStatus>,
     peers: Vec<PeerReplica>,
     gc: GcTracker,
     acks: Option<Acks>,
@@ -30,8 +30,8 @@ impl super::Subject for Subject {
     fn input(&mut self, line: &str) -> Result<Vec<String>, String> {
         let words: Vec<&str> = line.split(' ').collect();
         match words.as_slice() {
-            ["own", rest @ ..] => self.own = parse_replica_state(rest)?,
-            ["place", word] => self.place = Some(parse_status(word)?),
+            ["own", rest @ ..] => self.local = parse_replica_state(rest)?,
+            ["place", word] => self.status = Some(parse_status(word)?),
             ["heard", other, status, rest @ ..] => {
                 let (site, followed) = (site(other)?, rest.strip_suffix(&["unfollowed"]));
                 let state = Some(parse_replica_state(followed.unwrap_or(rest))?);
@@ -40,21 +40,22 @@ impl super::Subject for Subject {
                     site,
                     status: parse_status(status)?,
                     state,
-                    is_followed: followed.is_none(),
+                    can_pull_from: followed.is_none(),
                 });
             }
             ["next"] => return Ok(vec![self.next()]),
             ["forget", time] => {
-                let forget = self.gc.step(OWN, &self.own, parse(Some(time))?, &self.peers);
-                let deletions =
-                    forget.deletions.map(|(until, floor)| format!("tombstones until {until}, floor {}", text(&floor)));
-                return Ok([format!("log up to {}", text(&forget.log))].into_iter().chain(deletions).collect());
+                let bounds = self.gc.step(LOCAL_SITE, &self.local, parse(Some(time))?, &self.peers);
+                let deletions = bounds
+                    .deletions
+                    .map(|(until, floor)| format!("tombstones until {until}, floor {}", format_clock(&floor)));
+                return Ok([format!("log up to {}", format_clock(&bounds.log))].into_iter().chain(deletions).collect());
             }
-            ["write", quorum, replicas, spare @ ..] => {
-                let copy = |word: &str| Ok((site(word.trim_start_matches('!'))?, !word.starts_with('!')));
-                let replicas = replicas.split(',').map(copy).collect::<Result<Vec<_>, String>>()?;
-                let spare = spare.iter().map(|word| site(word)).collect::<Result<_, _>>()?;
-                let acks = self.acks.insert(Acks::new(parse(Some(quorum))?, OWN, &replicas, spare));
+            ["write", quorum, replicas, stand_ins @ ..] => {
+                let parse_replica = |word: &str| Ok((site(word.trim_start_matches('!'))?, !word.starts_with('!')));
+                let replicas = replicas.split(',').map(parse_replica).collect::<Result<Vec<_>, String>>()?;
+                let stand_ins = stand_ins.iter().map(|word| site(word)).collect::<Result<_, _>>()?;
+                let acks = self.acks.insert(Acks::new(parse(Some(quorum))?, LOCAL_SITE, &replicas, stand_ins));
                 return Ok(acks
                     .pending()
                     .iter()
@@ -62,10 +63,11 @@ impl super::Subject for Subject {
                     .chain(outcome(acks))
                     .collect());
             }
-            [answer @ ("has" | "fails"), other] => {
+            [response @ ("has" | "fails"), other] => {
                 let acks = self.acks.as_mut().ok_or("no write is in progress")?;
-                let asked = acks.record_response(site(other)?, *answer == "has").map(|site| format_request(site, true));
-                return Ok(asked.into_iter().chain(outcome(acks)).collect());
+                let request =
+                    acks.record_response(site(other)?, *response == "has").map(|site| format_request(site, true));
+                return Ok(request.into_iter().chain(outcome(acks)).collect());
             }
             _ => return Err("unknown input".into()),
         }
@@ -79,13 +81,13 @@ impl super::Subject for Subject {
 
 impl Subject {
     fn next(&self) -> String {
-        match next_sync_action(OWN, self.place.unwrap_or(AllocationStatus::Serving), &self.own, &self.peers) {
+        match next_sync_action(LOCAL_SITE, self.status.unwrap_or(AllocationStatus::Serving), &self.local, &self.peers) {
             Some(SyncAction::Pull(site, TransferRequest::Since(clock))) => {
-                format!("ask {site} for all since {}", text(&clock))
+                format!("ask {site} for all since {}", format_clock(&clock))
             }
             Some(SyncAction::Pull(site, TransferRequest::Everything)) => format!("ask {site} for everything"),
             Some(SyncAction::Pull(site, TransferRequest::Log)) => format!("ask {site} for log"),
-            Some(SyncAction::MarkVoid) => "void".into(),
+            Some(SyncAction::MarkInvalid) => "void".into(),
             Some(SyncAction::Discard) => "discard".into(),
             None => "nothing".into(),
         }
@@ -97,9 +99,9 @@ fn format_request(site: SiteId, is_stand_in: bool) -> String {
 }
 
 fn outcome(acks: &Acks) -> Option<String> {
-    let (natural, hinted) = acks.acknowledged();
+    let (replica_acks, stand_in_acks) = acks.acknowledged();
     match (acks.is_met(), acks.can_be_met()) {
-        (true, _) => Some(format!("met: natural={} hinted={}", natural.len(), hinted.len())),
+        (true, _) => Some(format!("met: natural={} hinted={}", replica_acks.len(), stand_in_acks.len())),
         (false, false) => Some("cannot be met".into()),
         (false, true) => None,
     }
@@ -110,33 +112,34 @@ fn site(word: &str) -> Result<SiteId, String> {
 }
 
 fn parse_status(word: &str) -> Result<AllocationStatus, String> {
-    let places = [
+    let statuses = [
         ("serving", AllocationStatus::Serving),
         ("joining", AllocationStatus::Joining),
         ("outside", AllocationStatus::Unallocated),
     ];
-    places
+    statuses
         .into_iter()
         .find_map(|(name, status)| name.eq_ignore_ascii_case(word).then_some(status))
         .ok_or_else(|| "invalid allocation status".into())
 }
 
 fn parse_replica_state(words: &[&str]) -> Result<ReplicaProgress, String> {
-    let [role, own, rest @ ..] = words else { return Err("expected a role and a clock".into()) };
+    let [role, own_clock, rest @ ..] = words else { return Err("expected a role and a clock".into()) };
     let roles = [
-        ("untouched", ReplicaRole::Untouched),
-        ("whole", ReplicaRole::Whole),
+        ("untouched", ReplicaRole::Initial),
+        ("whole", ReplicaRole::Complete),
         ("standin", ReplicaRole::StandIn),
-        ("void", ReplicaRole::Void),
+        ("void", ReplicaRole::Invalid),
     ];
     let role = roles
         .into_iter()
         .find_map(|(name, value)| name.eq_ignore_ascii_case(role).then_some(value))
         .ok_or("invalid role")?;
-    let named =
-        |name: &str, otherwise| clock(rest.chunks(2).find(|pair| pair[0] == name).map_or(otherwise, |pair| pair[1]));
-    let (floor, horizon, logged_since) = (named("floor", "-")?, named("horizon", own)?, named("log", "-")?);
-    Ok(ReplicaProgress { role, clock: clock(own)?, horizon, logged_since, floor, ..ReplicaProgress::default() })
+    let named = |name: &str, default_text| {
+        clock(rest.chunks(2).find(|pair| pair[0] == name).map_or(default_text, |pair| pair[1]))
+    };
+    let (floor, horizon, logged_since) = (named("floor", "-")?, named("horizon", own_clock)?, named("log", "-")?);
+    Ok(ReplicaProgress { role, clock: clock(own_clock)?, horizon, logged_since, floor, ..ReplicaProgress::default() })
 }
 
 fn clock(word: &str) -> Result<Clock, String> {
@@ -147,7 +150,7 @@ fn clock(word: &str) -> Result<Clock, String> {
     word.split(',').filter(|part| *part != "-").map(position).collect()
 }
 
-fn text(clock: &Clock) -> String {
+fn format_clock(clock: &Clock) -> String {
     let positions: Vec<String> = clock.iter().map(|(site, position)| format!("{site}:{position}")).collect();
     if positions.is_empty() { "-".into() } else { positions.join(",") }
 }

@@ -5,7 +5,7 @@
 //! `versions 3-4`, `at n9` (the sender's address) and `left`. `+5s` advances the time and fires all timers. `pause 5s`
 //! advances the time with the node paused.
 
-use super::{CLUSTER, incarnation, parse, pause};
+use super::{CLUSTER, incarnation, parse, parse_time_step};
 use atoll_model::{ClusterId, NodeId};
 use atoll_protocol::Time;
 use atoll_protocol::membership::{
@@ -29,7 +29,7 @@ impl super::Subject for Subject {
             self.machine = Some(Membership::begin(self.now, options, CLUSTER, me, address(me.node), 0));
             return Ok(vec![]);
         }
-        if let Some(time) = pause(line) {
+        if let Some(time) = parse_time_step(line) {
             return self.advance_to(self.now + time);
         }
         let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
@@ -37,7 +37,7 @@ impl super::Subject for Subject {
         let input = match verb {
             "view" => return Ok(view(machine, self.now)),
             "pause" => {
-                self.now = self.now + pause(&format!("+{rest}")).ok_or("invalid pause duration")?;
+                self.now = self.now + parse_time_step(&format!("+{rest}")).ok_or("invalid pause duration")?;
                 Input::Tick
             }
             "join" => Input::Join(rest.split(' ').map(|word| Address(word.into())).collect()),
@@ -65,8 +65,8 @@ impl Subject {
     fn advance_to(&mut self, until: Time) -> Result<Vec<String>, String> {
         let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
         let mut out = vec![];
-        while let Some(alarm) = machine.wake_at().filter(|alarm| *alarm <= until) {
-            self.now = alarm.max(self.now);
+        while let Some(wake_time) = machine.wake_at().filter(|wake_time| *wake_time <= until) {
+            self.now = wake_time.max(self.now);
             out.extend(machine.step(self.now, Input::Tick).iter().map(|effect| format!("{} {effect}", self.now)));
         }
         self.now = until;
@@ -76,11 +76,11 @@ impl Subject {
 
 fn view(machine: &Membership, now: Time) -> Vec<String> {
     let line = |node: View| {
-        let heard = if node.heard { "heard" } else { "not heard" };
+        let reachability = if node.is_directly_reachable { "heard" } else { "not heard" };
         let trip = node.round_trip.map_or("unknown".into(), |trip| format!("{trip:?}"));
         format!(
-            "{} is {} in run {}, {heard}, silent for {:?} (phi {:.1}), {} crashes, up for {:?}, lag {:?}, round trip {trip}",
-            node.node, node.state, node.run, node.silent, node.phi, node.crashes, node.uptime, node.told.lag
+            "{} is {} in run {}, {reachability}, silent for {:?} (phi {:.1}), {} crashes, up for {:?}, lag {:?}, round trip {trip}",
+            node.node, node.state, node.incarnation, node.silence, node.phi, node.crashes, node.uptime, node.stats.lag
         )
     };
     machine.nodes(now).map(line).collect()
@@ -93,7 +93,8 @@ fn address(node: NodeId) -> Address {
 fn message(line: &str) -> Result<Message, String> {
     let (head, payload) = line.split_once(": ").unwrap_or((line, ""));
     let mut words = head.split(' ');
-    let (mut cluster, mut versions, mut at, mut left) = (CLUSTER, Versions { newest: 1, oldest: 1 }, None, false);
+    let (mut cluster, mut versions, mut sender_address, mut left) =
+        (CLUSTER, Versions { newest: 1, oldest: 1 }, None, false);
     let sender = loop {
         match words.next().ok_or("unknown input")? {
             "cluster" => {
@@ -104,27 +105,28 @@ fn message(line: &str) -> Result<Message, String> {
                 let (oldest, newest) = words.next().and_then(|word| word.split_once('-')).ok_or("oldest-newest")?;
                 versions = Versions { newest: parse(Some(newest))?, oldest: parse(Some(oldest))? };
             }
-            "at" => at = words.next().map(|word| Address(word.into())),
+            "at" => sender_address = words.next().map(|word| Address(word.into())),
             "left" => left = true,
             sender => break sender,
         }
     };
-    let (node, run) = sender.split_once('/').ok_or("unknown input")?;
+    let (node, incarnation_text) = sender.split_once('/').ok_or("unknown input")?;
     let node = NodeId(parse(Some(node))?);
-    let claim = Claim { left, ..claim("alive", run)? };
-    let from = Record { node, address: at.unwrap_or_else(|| address(node)), claim, crashes: 0 };
+    let claim = Claim { left, ..claim("alive", incarnation_text)? };
+    let from = Record { node, address: sender_address.unwrap_or_else(|| address(node)), claim, crashes: 0 };
     let kind = words.next();
     let mut number = || parse::<u16>(words.next().filter(|word| *word != "for").or_else(|| words.next()));
     let body = match kind {
         Some("ping" | "ack") => {
-            let asked_by = if head.contains(" for ") { Some(NodeId(number()?)) } else { None };
+            let requested_by = if head.contains(" for ") { Some(NodeId(number()?)) } else { None };
             let gossip = payload.split(", ").filter(|word| !word.is_empty()).map(update).collect::<Result<_, _>>()?;
-            let heartbeat = Heartbeat { uptime: Duration::from_secs(60), told: NodeStats::default(), asked_by, gossip };
+            let heartbeat =
+                Heartbeat { uptime: Duration::from_secs(60), stats: NodeStats::default(), requested_by, gossip };
             if kind == Some("ping") { Body::Ping(heartbeat) } else { Body::Ack(heartbeat) }
         }
         Some("probe") => Body::Probe { target: NodeId(number()?) },
-        Some("vouch") => Body::Vouch { target: NodeId(number()?), run: number()?.into() },
-        Some("refused") => Body::Refused(serde_json::from_str(payload).map_err(|e| e.to_string())?),
+        Some("vouch") => Body::ProbeAck { target: NodeId(number()?), incarnation: number()?.into() },
+        Some("refused") => Body::Rejected(serde_json::from_str(payload).map_err(|e| e.to_string())?),
         _ => return Err("unknown message type".into()),
     };
     Ok(Message { cluster, versions, from, body })
@@ -132,23 +134,23 @@ fn message(line: &str) -> Result<Message, String> {
 
 /// Parses a gossip update such as `3 suspect 1.0`.
 fn update(text: &str) -> Result<Update, String> {
-    let [node, state, run] = text.split(' ').collect::<Vec<_>>()[..] else {
+    let [node, state, incarnation_text] = text.split(' ').collect::<Vec<_>>()[..] else {
         return Err("expected a node, a state and an incarnation".into());
     };
     let node = NodeId(parse(Some(node))?);
-    let record = Record { node, address: address(node), claim: claim(state, run)?, crashes: 0 };
+    let record = Record { node, address: address(node), claim: claim(state, incarnation_text)?, crashes: 0 };
     Ok(Update { record, round_trip: None })
 }
 
 /// Parses a claim from a state such as `suspect`, and an incarnation and refutation count such as `1.0`.
-fn claim(state: &str, run: &str) -> Result<Claim, String> {
-    let (run, refutation) = run.split_once('.').ok_or("expected incarnation.refutation")?;
-    let (run, refutation) = (parse(Some(run))?, parse(Some(refutation))?);
-    let seen = match state {
+fn claim(state: &str, incarnation_text: &str) -> Result<Claim, String> {
+    let (incarnation_text, refutation) = incarnation_text.split_once('.').ok_or("expected incarnation.refutation")?;
+    let (incarnation_text, refutation) = (parse(Some(incarnation_text))?, parse(Some(refutation))?);
+    let liveness = match state {
         "suspect" => Liveness::Suspect,
         "down" => Liveness::Down,
         "alive" | "left" => Liveness::Alive,
         _ => return Err(format!("{state}: unknown state")),
     };
-    Ok(Claim { run, left: state == "left", refutation, seen })
+    Ok(Claim { incarnation: incarnation_text, left: state == "left", refutation, liveness })
 }

@@ -40,7 +40,7 @@ pub(crate) fn subject(script: &str) -> Result<Box<dyn Subject>, String> {
 }
 
 /// Parses a time step such as `+1.5s`.
-fn pause(line: &str) -> Option<Duration> {
+fn parse_time_step(line: &str) -> Option<Duration> {
     let seconds: f64 = line.strip_prefix('+')?.strip_suffix('s')?.parse().ok()?;
     Some(Duration::from_secs_f64(seconds))
 }
@@ -70,8 +70,8 @@ fn error(text: &str) -> Result<Error, String> {
 
 /// Parses a node ID and an incarnation number, such as `1-3`.
 fn incarnation(word: &str) -> Result<Incarnation, String> {
-    let (node, run) = word.split_once('-').ok_or("expected node-incarnation")?;
-    Ok(Incarnation { node: NodeId(parse(Some(node))?), run: parse(Some(run))? })
+    let (node, incarnation_text) = word.split_once('-').ok_or("expected node-incarnation")?;
+    Ok(Incarnation { node: NodeId(parse(Some(node))?), number: parse(Some(incarnation_text))? })
 }
 
 /// Parses a full transaction name, or a short form such as `1-3.7` (node, incarnation and sequence number in the
@@ -80,8 +80,12 @@ fn transaction(word: &str) -> Result<TransactionId, String> {
     if word.starts_with("atoll") {
         return parse(Some(word));
     }
-    let (run, sequence) = word.split_once('.').ok_or("expected node-incarnation.sequence")?;
-    Ok(TransactionId { cluster: CLUSTER, coordinator: incarnation(run)?, sequence: parse(Some(sequence))? })
+    let (incarnation_text, sequence) = word.split_once('.').ok_or("expected node-incarnation.sequence")?;
+    Ok(TransactionId {
+        cluster: CLUSTER,
+        coordinator: incarnation(incarnation_text)?,
+        sequence: parse(Some(sequence))?,
+    })
 }
 
 const CLUSTER: ClusterId = ClusterId(0xa);

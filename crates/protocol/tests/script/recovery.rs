@@ -4,7 +4,7 @@
 //! stores the decision. Prepared transactions may also be given by their full names, as a site lists them.
 //! `begin 1-3 at 4 5 log 1-2.7:4,5` gives this node's incarnation, the participants and the decisions in the log.
 
-use super::{branch, decision, incarnation, parse, participant, participants, pause, transaction};
+use super::{branch, decision, incarnation, parse, parse_time_step, participant, participants, transaction};
 use atoll_protocol::recovery::{Effect, Input, Options, Recovery};
 use atoll_protocol::{Gid, Time};
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ impl super::Subject for Subject {
             let decisions = machine.decisions().map(|decision| format!("decided {}", decision.transaction));
             return Ok(branches.chain(decisions).collect());
         }
-        let input = match pause(line) {
+        let input = match parse_time_step(line) {
             Some(pause) => {
                 self.now = self.now + pause;
                 Input::Tick
@@ -50,8 +50,9 @@ impl Subject {
         let (me, rest) = words.split_once(' ').ok_or("expected: begin NODE-INCARNATION at PARTICIPANTS")?;
         let lists = sections(rest, &["at", "log"])?;
         let log = words_of(&lists, "log").iter().map(|word| decision(word)).collect::<Result<Vec<_>, _>>()?;
-        let at = participants(&words_of(&lists, "at").join(" "))?;
-        let (machine, effects) = Recovery::begin(self.now, Options::new(super::CLUSTER, incarnation(me)?), at, log);
+        let participant_ids = participants(&words_of(&lists, "at").join(" "))?;
+        let (machine, effects) =
+            Recovery::begin(self.now, Options::new(super::CLUSTER, incarnation(me)?), participant_ids, log);
         self.machine = Some(machine);
         Ok(lines(&effects))
     }
@@ -89,11 +90,11 @@ fn input(verb: &str, rest: &str) -> Result<Input, String> {
         }
         "lost" => Ok(Input::Lost(incarnation(rest)?)),
         "died" => {
-            let (run, rest) = rest.split_once(' ').unwrap_or((rest, ""));
+            let (incarnation_text, rest) = rest.split_once(' ').unwrap_or((rest, ""));
             let log =
                 words_of(&sections(rest, &["log"])?, "log").iter().map(|w| decision(w)).collect::<Result<_, _>>()?;
-            let dead = incarnation(run)?;
-            Ok(Input::Died { node: dead.node, through: dead.run, log })
+            let dead = incarnation(incarnation_text)?;
+            Ok(Input::Died { node: dead.node, through: dead.number, log })
         }
         _ => Err("unknown input".into()),
     }

@@ -3,7 +3,7 @@
 //! `commit 7 1 2` requests the second phase of transaction 7 at participants 1 and 2. `read 1 ...` starts reader 1.
 //! `begin` may list participants that recovery has not resolved yet.
 
-use super::{parse, participant, participants, pause, transaction};
+use super::{parse, parse_time_step, participant, participants, transaction};
 use atoll_protocol::snapshot::{Effect, Input, Options, ReaderId, SnapshotCoordinator};
 use atoll_protocol::{Time, TransactionId};
 
@@ -17,15 +17,15 @@ impl super::Subject for Subject {
     fn input(&mut self, line: &str) -> Result<Vec<String>, String> {
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
         if verb == "begin" {
-            let unsettled = participants(rest.strip_prefix("unsettled ").unwrap_or_default())?;
-            self.machine = Some(SnapshotCoordinator::new(Options::default(), unsettled));
+            let unresolved = participants(rest.strip_prefix("unsettled ").unwrap_or_default())?;
+            self.machine = Some(SnapshotCoordinator::new(Options::default(), unresolved));
             return Ok(vec![]);
         }
         let machine = self.machine.as_mut().ok_or("the script must start with \"begin\"")?;
         if verb == "clear" {
-            return Ok(vec![machine.is_clear(participant(Some(rest))?).to_string()]);
+            return Ok(vec![machine.can_read_immediately(participant(Some(rest))?).to_string()]);
         }
-        let input = match pause(line) {
+        let input = match parse_time_step(line) {
             Some(pause) => {
                 self.now = self.now + pause;
                 Input::Tick

@@ -6,7 +6,7 @@
 //!   total. Its inputs are `ask 1`, `leave 1`, `clock 7 of 0 for 7-1.1` and `lost 0 for 7-1.1`.
 //! - A trailing `bare` sets every limit that accepts zero to zero.
 
-use super::{incarnation, parse, pause};
+use super::{incarnation, parse, parse_time_step};
 use atoll_protocol::timestamp::{
     Client, Reply, Request, Server, ServerCount, ServerId, SessionId, WaiterId, client, server,
 };
@@ -31,15 +31,15 @@ impl super::Subject for Subject {
         if let ["begin", rest @ ..] = words.as_slice() {
             return self.begin(rest);
         }
-        let pause = pause(line);
+        let pause = parse_time_step(line);
         self.now = pause.map_or(self.now, |pause| self.now + pause);
         match self.machine.as_mut().ok_or("the script must start with \"begin\"")? {
             Machine::Server(server) => {
-                let input = pause.map_or_else(|| to_server(&words), |_| Ok(server::Input::Tick))?;
+                let input = pause.map_or_else(|| parse_server_input(&words), |_| Ok(server::Input::Tick))?;
                 Ok(server.step(self.now, input).iter().map(server::Effect::to_string).collect())
             }
             Machine::Client(client) => {
-                let input = pause.map_or_else(|| to_client(&words), |_| Ok(client::Input::Tick))?;
+                let input = pause.map_or_else(|| parse_client_input(&words), |_| Ok(client::Input::Tick))?;
                 Ok(client.step(self.now, input).iter().map(client::Effect::to_string).collect())
             }
         }
@@ -56,21 +56,21 @@ impl super::Subject for Subject {
 impl Subject {
     fn begin(&mut self, words: &[&str]) -> Result<Vec<String>, String> {
         let servers = |word: &&str| ServerCount::new(parse(Some(word))?).map_err(|e| e.to_string());
-        let (words, bare) = match words {
+        let (words, zero_limits) = match words {
             [words @ .., "bare"] => (words, true),
             words => (words, false),
         };
         match words {
             ["server", id, "of", number, "limit", limit] => {
-                let (lease, max_waiting) = if bare { (0, 0) } else { (100, 2) };
+                let (lease, max_waiting) = if zero_limits { (0, 0) } else { (100, 2) };
                 let options = server::Options { lease, max_waiting, retry: Backoff::default() };
                 let (id, limit) = (ServerId(parse(Some(id))?), parse(Some(limit))?);
                 let (server, effects) = Server::open(self.now, servers(number)?, id, limit, options);
                 self.machine = Some(Machine::Server(server));
                 Ok(effects.iter().map(server::Effect::to_string).collect())
             }
-            ["client", run, "of", number] => {
-                let (max_sessions, max_waiters) = if bare { (0, 0) } else { (2, 5) };
+            ["client", incarnation_text, "of", number] => {
+                let (max_sessions, max_waiters) = if zero_limits { (0, 0) } else { (2, 5) };
                 let options = client::Options {
                     timeout: Duration::from_secs(5),
                     request_timeout: Duration::from_millis(100),
@@ -79,7 +79,8 @@ impl Subject {
                     max_waiters_per_session: NonZeroU16::new(3).ok_or("3 is not zero")?,
                     max_waiters,
                 };
-                self.machine = Some(Machine::Client(Client::new(incarnation(run)?, servers(number)?, options)));
+                self.machine =
+                    Some(Machine::Client(Client::new(incarnation(incarnation_text)?, servers(number)?, options)));
                 Ok(vec![])
             }
             _ => Err("expected \"begin server ID of N limit L\" or \"begin client INCARNATION of N\"".into()),
@@ -87,7 +88,7 @@ impl Subject {
     }
 }
 
-fn to_server(words: &[&str]) -> Result<server::Input, String> {
+fn parse_server_input(words: &[&str]) -> Result<server::Input, String> {
     match words {
         ["tick", "by", count, "above", above, "for", id] => {
             let (count, above) = (parse(Some(count))?, parse(Some(above))?);
@@ -99,7 +100,7 @@ fn to_server(words: &[&str]) -> Result<server::Input, String> {
     }
 }
 
-fn to_client(words: &[&str]) -> Result<client::Input, String> {
+fn parse_client_input(words: &[&str]) -> Result<client::Input, String> {
     match words {
         ["ask", waiter] => Ok(client::Input::Request(WaiterId(parse(Some(waiter))?))),
         ["leave", waiter] => Ok(client::Input::Cancel(WaiterId(parse(Some(waiter))?))),
@@ -114,6 +115,6 @@ fn to_client(words: &[&str]) -> Result<client::Input, String> {
 
 /// Parses a session ID such as `7-1.3`, the third session of incarnation `7-1`.
 fn session(word: &str) -> Result<SessionId, String> {
-    let (run, number) = word.split_once('.').ok_or("expected node-incarnation.number")?;
-    Ok(SessionId { client: incarnation(run)?, number: parse(Some(number))? })
+    let (incarnation_text, number) = word.split_once('.').ok_or("expected node-incarnation.number")?;
+    Ok(SessionId { client: incarnation(incarnation_text)?, number: parse(Some(number))? })
 }

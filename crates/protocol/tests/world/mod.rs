@@ -63,7 +63,7 @@ enum Payload {
 
 /// The actual writers and outcome of a transaction. No simulated component can see this record.
 #[derive(Debug)]
-struct GroundTruth {
+struct TxnRecord {
     writers: BTreeSet<ParticipantId>,
     response: Option<Result<Committed>>,
 }
@@ -73,11 +73,11 @@ pub(crate) struct CommitSimulation {
     rng: Rng,
     faults: Faults,
     now: Time,
-    net: Vec<Message>,
+    network: Vec<Message>,
     nodes: Vec<Option<Node>>,
-    epochs: Vec<u32>,
+    incarnations: Vec<u32>,
     sites: BTreeMap<ParticipantId, Site>,
-    truth: BTreeMap<TransactionId, GroundTruth>,
+    txn_records: BTreeMap<TransactionId, TxnRecord>,
     readers: u64,
     healed: bool,
     pub(crate) counts: Counts,
@@ -122,11 +122,11 @@ impl CommitSimulation {
             rng: Rng::new(seed),
             faults,
             now: Time(0),
-            net: vec![],
+            network: vec![],
             nodes: (0..nodes).map(|_| None).collect(),
-            epochs: vec![0; nodes],
+            incarnations: vec![0; nodes],
             sites: homes.chain(PREPARING_PARTICIPANTS).chain([LEDGER]).map(|p| (p, Site::new(p))).collect(),
-            truth: BTreeMap::new(),
+            txn_records: BTreeMap::new(),
             readers: 0,
             healed: false,
             counts: Counts::default(),
@@ -146,8 +146,8 @@ impl CommitSimulation {
     // Fault injection.
 
     fn inject_faults(&mut self, step: usize) {
-        if let Some((at, victim)) = self.faults.crash_at
-            && at == step
+        if let Some((crash_step, victim)) = self.faults.crash_at
+            && crash_step == step
         {
             match victim {
                 None => self.crash_node(0),
@@ -155,20 +155,20 @@ impl CommitSimulation {
             }
         }
         if self.rng.chance(self.faults.crashes) {
-            self.crash_something();
+            self.crash_random_component();
         }
         match self.rng.below(100) {
             0..8 => self.begin_transaction(),
             8..12 => self.begin_read(),
-            12..18 => self.restart_something(),
+            12..18 => self.restart_random_site(),
             18 => self.report_dead_node(),
-            19..25 => self.let_time_pass(),
-            _ if self.net.is_empty() => self.let_time_pass(),
+            19..25 => self.advance_time(),
+            _ if self.network.is_empty() => self.advance_time(),
             _ => self.deliver(),
         }
     }
 
-    fn crash_something(&mut self) {
+    fn crash_random_component(&mut self) {
         if self.rng.chance(400) {
             let node = self.rng.below(self.nodes.len());
             self.crash_node(node);
@@ -183,11 +183,11 @@ impl CommitSimulation {
         self.counts.crashes += 1;
         self.trace(format_args!("CRASH node {node}"));
         // Each write in flight to the node's own disk may or may not have completed.
-        let (own, rest): (Vec<Message>, Vec<Message>) = std::mem::take(&mut self.net)
+        let (local_writes, rest): (Vec<Message>, Vec<Message>) = std::mem::take(&mut self.network)
             .into_iter()
             .partition(|m| matches!(m.payload, Payload::Request(to, _) if to == dead.home) && m.requester == dead.me);
-        self.net = rest;
-        for message in own {
+        self.network = rest;
+        for message in local_writes {
             if let Payload::Request(to, request) = message.payload
                 && self.rng.chance(500)
                 && let Some(site) = self.sites.get_mut(&to)
@@ -202,11 +202,11 @@ impl CommitSimulation {
         let mut hangups = vec![];
         for site in self.sites.values() {
             let orphans = site.active.iter().filter(|(_, (owner, _))| *owner == dead.me);
-            hangups.extend(orphans.map(|(id, _)| (site.id, Request::Hangup(*id))));
+            hangups.extend(orphans.map(|(id, _)| (site.id, Request::Disconnect(*id))));
         }
         for (to, request) in hangups {
             let payload = Payload::Request(to, request);
-            self.net.push(Message { requester: dead.me, context: RequestContext::Nothing, payload });
+            self.network.push(Message { requester: dead.me, context: RequestContext::NoResponse, payload });
         }
     }
 
@@ -222,7 +222,7 @@ impl CommitSimulation {
         }
     }
 
-    fn restart_something(&mut self) {
+    fn restart_random_site(&mut self) {
         let down: Vec<ParticipantId> = self.sites.values().filter(|site| !site.up).map(|site| site.id).collect();
         if !down.is_empty() {
             let p = down[self.rng.below(down.len())];
@@ -242,21 +242,22 @@ impl CommitSimulation {
         node.into_iter().for_each(|node| self.start(node));
     }
 
-    fn start(&mut self, at: usize) {
-        self.epochs[at] += 1;
-        let me = node::run(at, self.epochs[at]);
-        let log = self.sites[&home(at)].decisions().filter(|decision| decision.ledger.is_none()).cloned().collect();
+    fn start(&mut self, node_index: usize) {
+        self.incarnations[node_index] += 1;
+        let me = node::incarnation(node_index, self.incarnations[node_index]);
+        let log =
+            self.sites[&home(node_index)].decisions().filter(|decision| decision.ledger.is_none()).cloned().collect();
         let sites: Vec<ParticipantId> = self.sites.keys().copied().collect();
-        let (node, out) = Node::start(self.now, me, home(at), &sites, log);
-        self.nodes[at] = Some(node);
+        let (node, out) = Node::start(self.now, me, home(node_index), &sites, log);
+        self.nodes[node_index] = Some(node);
         self.send(me, out);
     }
 
-    fn let_time_pass(&mut self) {
-        let alarm = self.nodes.iter().flatten().filter_map(Node::wake_at).min();
-        self.now = match alarm {
-            Some(alarm) if (self.faults.early_timeouts || self.net.is_empty()) && self.rng.chance(500) => {
-                alarm.max(self.now)
+    fn advance_time(&mut self) {
+        let wake_time = self.nodes.iter().flatten().filter_map(Node::wake_at).min();
+        self.now = match wake_time {
+            Some(wake_time) if (self.faults.early_timeouts || self.network.is_empty()) && self.rng.chance(500) => {
+                wake_time.max(self.now)
             }
             _ => self.now + Duration::from_millis(self.rng.below(200) as u64),
         };
@@ -264,8 +265,8 @@ impl CommitSimulation {
     }
 
     fn tick(&mut self) {
-        for at in 0..self.nodes.len() {
-            if let Some(node) = &mut self.nodes[at] {
+        for node_index in 0..self.nodes.len() {
+            if let Some(node) = &mut self.nodes[node_index] {
                 let (me, out) = (node.me, node.tick(self.now));
                 self.send(me, out);
             }
@@ -278,7 +279,7 @@ impl CommitSimulation {
         for output in out {
             match output {
                 Output::Send(to, request, context) => {
-                    self.net.push(Message { requester: from, context, payload: Payload::Request(to, request) });
+                    self.network.push(Message { requester: from, context, payload: Payload::Request(to, request) });
                 }
                 Output::Responded(id, response) => self.check_response(id, response),
                 Output::Read(reader, reading) => self.check_read(reader, &reading),
@@ -288,20 +289,25 @@ impl CommitSimulation {
     }
 
     fn deliver(&mut self) {
-        let at = self.rng.below(self.net.len());
-        let message = self.net.swap_remove(at);
+        let message_index = self.rng.below(self.network.len());
+        let message = self.network.swap_remove(message_index);
         // Requests to a node's own disk are never lost, and a closed connection is always detected eventually.
-        let own =
-            (0..self.nodes.len()).any(|n| message.is_about(home(n)) && message.requester == self.incarnation_of(n));
-        let certain = own || matches!(message.payload, Payload::Request(_, Request::Hangup(_)) | Payload::Lost(_));
-        if !certain && !self.healed && self.rng.chance(self.faults.loss) {
+        let is_local =
+            (0..self.nodes.len()).any(|n| message.involves(home(n)) && message.requester == self.incarnation_of(n));
+        let is_reliable =
+            is_local || matches!(message.payload, Payload::Request(_, Request::Disconnect(_)) | Payload::Lost(_));
+        if !is_reliable && !self.healed && self.rng.chance(self.faults.loss) {
             self.trace(format_args!("LOSE {}", message.payload));
-            return self.lose(message);
+            return self.drop_message(message);
         }
         match &message.payload {
             Payload::Request(to, request) => {
-                if !certain && !self.healed && request.may_repeat() && self.rng.chance(self.faults.duplicates) {
-                    self.net.push(Message { payload: message.payload.clone(), ..message });
+                if !is_reliable
+                    && !self.healed
+                    && request.may_be_duplicated()
+                    && self.rng.chance(self.faults.duplicates)
+                {
+                    self.network.push(Message { payload: message.payload.clone(), ..message });
                 }
                 self.deliver_request(*to, request.clone(), message);
             }
@@ -311,14 +317,14 @@ impl CommitSimulation {
     }
 
     fn incarnation_of(&self, node: usize) -> Incarnation {
-        node::run(node, self.epochs[node])
+        node::incarnation(node, self.incarnations[node])
     }
 
     /// Drops a message. The requester detects half of the losses.
-    fn lose(&mut self, message: Message) {
+    fn drop_message(&mut self, message: Message) {
         let (Payload::Request(p, _) | Payload::Response(p, _) | Payload::Lost(p)) = message.payload;
         if self.healed || self.rng.chance(500) {
-            self.net.push(Message { payload: Payload::Lost(p), ..message });
+            self.network.push(Message { payload: Payload::Lost(p), ..message });
         }
     }
 
@@ -328,7 +334,7 @@ impl CommitSimulation {
             true => EngineBehavior::Reconnected,
             false => EngineBehavior::Normal,
         };
-        let Some(site) = self.sites.get_mut(&to).filter(|site| site.up) else { return self.lose(message) };
+        let Some(site) = self.sites.get_mut(&to).filter(|site| site.up) else { return self.drop_message(message) };
         let is_log = matches!(request, Request::Record { .. });
         // A log write may end with an unknown outcome, whether or not it took effect.
         if is_log && behavior == EngineBehavior::Reconnected {
@@ -337,13 +343,13 @@ impl CommitSimulation {
                 site.handle(&request, EngineBehavior::Normal);
             }
             self.trace(format_args!("{to}: {request} -> lost, {}", if done { "done" } else { "not done" }));
-            self.net.push(Message { payload: Payload::Lost(to), ..message });
+            self.network.push(Message { payload: Payload::Lost(to), ..message });
             return;
         }
         let reply = site.handle(&request, behavior);
         self.trace(format_args!("{to}: {request} (by {}) -> {reply}", message.requester));
         if !matches!(reply, Reply::Nothing) {
-            self.net.push(Message { payload: Payload::Response(to, reply), ..message });
+            self.network.push(Message { payload: Payload::Response(to, reply), ..message });
         }
     }
 
@@ -360,35 +366,35 @@ impl CommitSimulation {
     // Clients.
 
     fn begin_transaction(&mut self) {
-        if self.truth.len() >= TRANSACTIONS {
+        if self.txn_records.len() >= TRANSACTIONS {
             return;
         }
-        let at = self.rng.below(self.nodes.len());
-        let Some(node) = &mut self.nodes[at] else { return };
+        let node_index = self.rng.below(self.nodes.len());
+        let Some(node) = &mut self.nodes[node_index] else { return };
         let (me, id) = (node.me, node.next_transaction());
         let mut participants = vec![];
         for site in self.sites.values_mut().filter(|site| site.up) {
-            let mortal = site.id == home(1) && self.faults.permanent_crash;
-            if mortal || self.rng.chance(350) {
+            let may_crash_permanently = site.id == home(1) && self.faults.permanent_crash;
+            if may_crash_permanently || self.rng.chance(350) {
                 continue;
             }
-            let work = match self.rng.below(8) {
+            let access = match self.rng.below(8) {
                 0 => BranchAccess::Read,
                 1 => BranchAccess::ValidatedRead,
                 _ => BranchAccess::Wrote,
             };
-            site.active.insert(id, (me, work == BranchAccess::Wrote));
-            participants.push(participant_for(site.id, home(at), work));
+            site.active.insert(id, (me, access == BranchAccess::Wrote));
+            participants.push(participant_for(site.id, home(node_index), access));
         }
-        self.commit(at, id, &participants);
+        self.commit(node_index, id, &participants);
     }
 
-    fn commit(&mut self, at: usize, id: TransactionId, participants: &[Participant]) {
+    fn commit(&mut self, node_index: usize, id: TransactionId, participants: &[Participant]) {
         let writers: BTreeSet<_> =
             participants.iter().filter(|p| p.access == BranchAccess::Wrote).map(|p| p.id).collect();
         self.trace(format_args!("BEGIN {id} writes at {writers:?}"));
-        let Some(node) = &mut self.nodes[at] else { return };
-        self.truth.insert(id, GroundTruth { writers, response: None });
+        let Some(node) = &mut self.nodes[node_index] else { return };
+        self.txn_records.insert(id, TxnRecord { writers, response: None });
         let (me, out) = (node.me, node.commit(self.now, id, participants));
         self.send(me, out);
     }
@@ -406,14 +412,17 @@ impl CommitSimulation {
     }
 
     fn start_read(&mut self, sites: BTreeSet<ParticipantId>) {
-        let acknowledged = |truth: &GroundTruth| matches!(truth.response, Some(Ok(_)));
-        let known = self.truth.iter().filter(|(_, truth)| acknowledged(truth)).map(|(id, _)| *id).collect();
+        let acknowledged = |record: &TxnRecord| matches!(record.response, Some(Ok(_)));
+        let acknowledged_ids =
+            self.txn_records.iter().filter(|(_, record)| acknowledged(record)).map(|(id, _)| *id).collect();
         self.readers += 1;
         let reader = ReaderId(self.readers);
         self.trace(format_args!("READ {} at {sites:?}", reader.0));
         let Some(node) = &mut self.nodes[0] else { return };
-        let (me, out) =
-            (node.me, node.read(self.now, reader, ReadState { sites, acknowledged: known, ..ReadState::default() }));
+        let (me, out) = (
+            node.me,
+            node.read(self.now, reader, ReadState { sites, acknowledged: acknowledged_ids, ..ReadState::default() }),
+        );
         self.send(me, out);
     }
 
@@ -428,21 +437,21 @@ impl CommitSimulation {
         self.run_until_quiescent();
 
         // Check that new transactions and reads succeed.
-        let all: Vec<ParticipantId> = self.sites.values().filter(|site| site.up).map(|site| site.id).collect();
+        let live_sites: Vec<ParticipantId> = self.sites.values().filter(|site| site.up).map(|site| site.id).collect();
         let Some(node) = &mut self.nodes[0] else { panic!("node 0 is down") };
         let (me, id) = (node.me, node.next_transaction());
-        all.iter().for_each(|p| {
+        live_sites.iter().for_each(|p| {
             self.sites.get_mut(p).map(|site| site.active.insert(id, (me, true)));
         });
         let participants: Vec<Participant> =
-            all.iter().map(|p| participant_for(*p, home(0), BranchAccess::Wrote)).collect();
+            live_sites.iter().map(|p| participant_for(*p, home(0), BranchAccess::Wrote)).collect();
         self.commit(0, id, &participants);
         self.run_until_quiescent();
-        let response = &self.truth[&id].response;
+        let response = &self.txn_records[&id].response;
         assert!(matches!(response, Some(Ok(committed)) if committed.pending.is_empty()), "{id} ends with {response:?}");
         if !self.faults.two_nodes {
             let before = self.counts.reads;
-            self.start_read(all.into_iter().collect());
+            self.start_read(live_sites.into_iter().collect());
             self.run_until_quiescent();
             assert_eq!(self.counts.reads, before + 1, "the last read did not succeed");
         }
@@ -455,7 +464,7 @@ impl CommitSimulation {
         }
         let log: Vec<Decision> = self.sites[&home(1)].decisions().cloned().collect();
         let dead = self.incarnation_of(1);
-        let died = recovery::Input::Died { node: dead.node, through: dead.run, log };
+        let died = recovery::Input::Died { node: dead.node, through: dead.number, log };
         for input in [recovery::Input::Remove(home(1)), died] {
             if let Some(node) = &mut self.nodes[0] {
                 let (me, out) = (node.me, node.handle_event(self.now, Event::Recovery(input)));
@@ -466,19 +475,19 @@ impl CommitSimulation {
 
     fn run_until_quiescent(&mut self) {
         for _ in 0..MAX_HEALING_STEPS {
-            if !self.net.is_empty() {
+            if !self.network.is_empty() {
                 self.deliver();
             } else if self.is_quiescent() {
                 return self.check_final_state();
             } else {
-                let alarm = self.nodes.iter().flatten().filter_map(Node::wake_at).min();
-                self.now = alarm.map_or(self.now, |alarm| alarm.max(self.now));
+                let wake_time = self.nodes.iter().flatten().filter_map(Node::wake_at).min();
+                self.now = wake_time.map_or(self.now, |wake_time| wake_time.max(self.now));
                 self.tick();
             }
             self.check();
         }
-        let left: Vec<_> = self.sites.values().map(|site| (site.id, &site.prepared, &site.records)).collect();
-        panic!("not quiescent after {MAX_HEALING_STEPS} steps: {left:?} {:?}", self.nodes);
+        let unresolved: Vec<_> = self.sites.values().map(|site| (site.id, &site.prepared, &site.records)).collect();
+        panic!("not quiescent after {MAX_HEALING_STEPS} steps: {unresolved:?} {:?}", self.nodes);
     }
 }
 
@@ -493,7 +502,7 @@ impl std::fmt::Display for Payload {
 }
 
 impl Message {
-    fn is_about(&self, p: ParticipantId) -> bool {
+    fn involves(&self, p: ParticipantId) -> bool {
         let (Payload::Request(q, _) | Payload::Response(q, _) | Payload::Lost(q)) = &self.payload;
         *q == p
     }
@@ -519,7 +528,7 @@ fn participant_for(p: ParticipantId, home: ParticipantId, access: BranchAccess) 
 fn event(context: RequestContext, p: ParticipantId, reply: Option<Reply>) -> Option<Event> {
     use commit::Input;
     Some(match (context, reply) {
-        (RequestContext::Nothing, _) | (_, Some(Reply::Nothing)) => return None,
+        (RequestContext::NoResponse, _) | (_, Some(Reply::Nothing)) => return None,
         (RequestContext::Commit(id) | RequestContext::Log(id), Some(Reply::Outcome(input))) => Event::Commit(id, input),
         (RequestContext::Commit(id), None) => Event::Commit(id, Input::Lost(p)),
         (RequestContext::Log(id), Some(Reply::Recorded(decision))) => {
@@ -536,8 +545,8 @@ fn event(context: RequestContext, p: ParticipantId, reply: Option<Reply>) -> Opt
         }
         (RequestContext::Branch(gid), Some(Reply::Outcome(_))) => Event::Recovery(recovery::Input::Finished(gid)),
         (RequestContext::Branch(gid), None) => Event::Recovery(recovery::Input::Failed(gid)),
-        (RequestContext::Snapshot(reader, attempt), Some(Reply::Snapshot(seen))) => {
-            Event::SnapshotTaken(reader, attempt, p, Some(seen))
+        (RequestContext::Snapshot(reader, attempt), Some(Reply::Snapshot(visible))) => {
+            Event::SnapshotTaken(reader, attempt, p, Some(visible))
         }
         (RequestContext::Snapshot(reader, attempt), None) => Event::SnapshotTaken(reader, attempt, p, None),
         (context, Some(reply)) => panic!("{p} responded to {context:?} with {reply:?}"),

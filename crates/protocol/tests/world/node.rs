@@ -33,7 +33,7 @@ pub(crate) enum Output {
 /// The context of a request, used to route its response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RequestContext {
-    Nothing,
+    NoResponse,
     Commit(TransactionId),
     Log(TransactionId),
     List(u64),
@@ -48,7 +48,7 @@ pub(crate) struct ReadState {
     /// The transactions that were acknowledged before the read started.
     pub(crate) acknowledged: BTreeSet<TransactionId>,
     pub(crate) attempt: u32,
-    pub(crate) seen: BTreeMap<ParticipantId, BTreeSet<TransactionId>>,
+    pub(crate) visible: BTreeMap<ParticipantId, BTreeSet<TransactionId>>,
 }
 
 /// One incarnation of a node.
@@ -101,8 +101,8 @@ impl Node {
     pub(crate) fn commit(&mut self, now: Time, id: TransactionId, participants: &[commit::Participant]) -> Vec<Output> {
         match Commit::begin(now, id, participants, commit::Options::default()) {
             Ok((machine, effects)) => {
-                let all = participants.iter().map(|participant| participant.id).collect();
-                self.commits.insert(id, (machine, all));
+                let participant_ids = participants.iter().map(|participant| participant.id).collect();
+                self.commits.insert(id, (machine, participant_ids));
                 self.commit_effects(id, effects);
             }
             Err(error) => panic!("{id}: {error}"),
@@ -110,9 +110,9 @@ impl Node {
         self.process_events(now)
     }
 
-    pub(crate) fn read(&mut self, now: Time, id: ReaderId, reading: ReadState) -> Vec<Output> {
-        let sites = reading.sites.iter().copied().collect();
-        self.readers.insert(id, reading);
+    pub(crate) fn read(&mut self, now: Time, id: ReaderId, read: ReadState) -> Vec<Output> {
+        let sites = read.sites.iter().copied().collect();
+        self.readers.insert(id, read);
         self.handle_event(now, Event::Snapshots(snapshot::Input::Read(id, sites)))
     }
 
@@ -145,9 +145,9 @@ impl Node {
                 }
                 Event::Recovery(mut input) => {
                     if let recovery::Input::Listed { in_doubt, recorded, active, .. } = &mut input {
-                        let named =
+                        let listed =
                             in_doubt.iter().map(|gid| gid.transaction).chain(recorded.iter().map(|d| d.transaction));
-                        *active = named.filter(|id| self.commits.contains_key(id)).collect();
+                        *active = listed.filter(|id| self.commits.contains_key(id)).collect();
                     }
                     let effects = self.recovery.step(now, input);
                     self.recovery_effects(effects);
@@ -156,7 +156,7 @@ impl Node {
                     let effects = self.snapshots.step(now, input);
                     effects.into_iter().for_each(|effect| self.snapshot_effect(effect));
                 }
-                Event::SnapshotTaken(reader, attempt, p, seen) => self.on_snapshot(reader, attempt, p, seen),
+                Event::SnapshotTaken(reader, attempt, p, visible) => self.on_snapshot(reader, attempt, p, visible),
             }
         }
         std::mem::take(&mut self.out)
@@ -165,23 +165,23 @@ impl Node {
     fn commit_effects(&mut self, id: TransactionId, effects: Vec<commit::Effect>) {
         use commit::Effect;
         for effect in effects {
-            let Some((machine, all)) = self.commits.get(&id) else { return };
+            let Some((machine, participant_ids)) = self.commits.get(&id) else { return };
             let gid = |p| machine.gid(p);
             let ledger = |decision: &Decision| decision.ledger.unwrap_or(self.home);
             let snapshots = |input| Event::Snapshots(input);
             let (to, request) = match effect {
-                Effect::Release(p) => (p, Request::Hangup(id)),
+                Effect::Release(p) => (p, Request::Disconnect(id)),
                 Effect::End(p) => (p, Request::End(id)),
                 Effect::Prepare(p) => (p, Request::Prepare(gid(p))),
                 Effect::CommitOnePhase(p) => (p, Request::CommitOnePhase(id)),
                 Effect::Commit(p) => (p, Request::Commit(gid(p))),
                 Effect::Abort(p) => (p, Request::Abort(gid(p))),
-                Effect::Log { decision, with } => (
-                    with.unwrap_or_else(|| ledger(&decision)),
-                    Request::Record { decision, with_branch: with.is_some() },
+                Effect::Log { decision, last_agent } => (
+                    last_agent.unwrap_or_else(|| ledger(&decision)),
+                    Request::Record { decision, with_branch: last_agent.is_some() },
                 ),
                 Effect::QueryLog(decision) => (ledger(&decision), Request::IsRecorded(id)),
-                Effect::DeleteDecision(decision) => (ledger(&decision), Request::Forget(id)),
+                Effect::DeleteDecision(decision) => (ledger(&decision), Request::DeleteDecision(id)),
                 Effect::Enter(participants) => {
                     self.events.push_back(snapshots(snapshot::Input::Enter(id, participants)));
                     continue;
@@ -209,7 +209,9 @@ impl Node {
                 // resolution.
                 Effect::ResolvedExternally(_) => continue,
                 Effect::Done => {
-                    let hangups = all.iter().map(|p| Output::Send(*p, Request::Hangup(id), RequestContext::Nothing));
+                    let hangups = participant_ids
+                        .iter()
+                        .map(|p| Output::Send(*p, Request::Disconnect(id), RequestContext::NoResponse));
                     self.out.extend(hangups);
                     self.commits.remove(&id);
                     continue;
@@ -236,7 +238,7 @@ impl Node {
                 Effect::Abort(gid) => (gid.participant, Request::Abort(gid), RequestContext::Branch(gid)),
                 Effect::DeleteDecision(decision) => {
                     let to = decision.ledger.unwrap_or(self.home);
-                    (to, Request::Forget(decision.transaction), RequestContext::Nothing)
+                    (to, Request::DeleteDecision(decision.transaction), RequestContext::NoResponse)
                 }
                 Effect::Resolved(p) => {
                     self.events.push_back(Event::Snapshots(snapshot::Input::Resolved(p)));
@@ -252,14 +254,14 @@ impl Node {
         match effect {
             Effect::Admit(id) => self.events.push_back(Event::Commit(id, commit::Input::Admitted)),
             Effect::Open { reader, attempt, .. } => {
-                let Some(reading) = self.readers.get_mut(&reader) else { return };
-                reading.attempt = attempt;
-                reading.seen.clear();
+                let Some(read) = self.readers.get_mut(&reader) else { return };
+                read.attempt = attempt;
+                read.visible.clear();
                 let context = RequestContext::Snapshot(reader, attempt);
-                self.out.extend(reading.sites.iter().map(|p| Output::Send(*p, Request::Snapshot, context)));
+                self.out.extend(read.sites.iter().map(|p| Output::Send(*p, Request::Snapshot, context)));
             }
             Effect::Use(reader) => {
-                self.out.extend(self.readers.remove(&reader).map(|reading| Output::Read(reader, reading)));
+                self.out.extend(self.readers.remove(&reader).map(|read| Output::Read(reader, read)));
             }
             Effect::Fail(reader, error) => {
                 self.readers.remove(&reader);
@@ -268,12 +270,18 @@ impl Node {
         }
     }
 
-    fn on_snapshot(&mut self, reader: ReaderId, attempt: u32, p: ParticipantId, seen: Option<BTreeSet<TransactionId>>) {
-        let Some(reading) = self.readers.get_mut(&reader).filter(|reading| reading.attempt == attempt) else { return };
-        let input = match seen {
-            Some(seen) => {
-                reading.seen.insert(p, seen);
-                if reading.seen.len() < reading.sites.len() {
+    fn on_snapshot(
+        &mut self,
+        reader: ReaderId,
+        attempt: u32,
+        p: ParticipantId,
+        visible: Option<BTreeSet<TransactionId>>,
+    ) {
+        let Some(read) = self.readers.get_mut(&reader).filter(|read| read.attempt == attempt) else { return };
+        let input = match visible {
+            Some(visible) => {
+                read.visible.insert(p, visible);
+                if read.visible.len() < read.sites.len() {
                     return;
                 }
                 snapshot::Input::Opened(reader)
@@ -287,6 +295,6 @@ impl Node {
     }
 }
 
-pub(crate) fn run(node: usize, run: u32) -> Incarnation {
-    Incarnation { node: NodeId(u16::try_from(node).unwrap_or(u16::MAX)), run }
+pub(crate) fn incarnation(node: usize, number: u32) -> Incarnation {
+    Incarnation { node: NodeId(u16::try_from(node).unwrap_or(u16::MAX)), number }
 }

@@ -19,11 +19,11 @@ pub(crate) enum Request {
     },
     /// Check whether the decision is recorded. A negative result is final.
     IsRecorded(TransactionId),
-    Forget(TransactionId),
+    DeleteDecision(TransactionId),
     Commit(Gid),
     Abort(Gid),
     /// The connection on which the branch was opened is closed.
-    Hangup(TransactionId),
+    Disconnect(TransactionId),
     List,
     Snapshot,
 }
@@ -31,12 +31,12 @@ pub(crate) enum Request {
 impl Request {
     /// Returns true if the request may be delivered twice. Requests that name a prepared transaction may be, but those
     /// tied to a connection may not.
-    pub(crate) fn may_repeat(&self) -> bool {
+    pub(crate) fn may_be_duplicated(&self) -> bool {
         matches!(
             self,
             Request::Prepare(_)
                 | Request::IsRecorded(_)
-                | Request::Forget(_)
+                | Request::DeleteDecision(_)
                 | Request::Commit(_)
                 | Request::Abort(_)
                 | Request::List
@@ -54,10 +54,10 @@ impl fmt::Display for Request {
             Request::Record { decision, with_branch: true } => write!(f, "commit and record {}", decision.transaction),
             Request::Record { decision, with_branch: false } => write!(f, "record {}", decision.transaction),
             Request::IsRecorded(id) => write!(f, "is {id} recorded"),
-            Request::Forget(id) => write!(f, "delete decision {id}"),
+            Request::DeleteDecision(id) => write!(f, "delete decision {id}"),
             Request::Commit(gid) => write!(f, "commit {gid}"),
             Request::Abort(gid) => write!(f, "abort {gid}"),
-            Request::Hangup(id) => write!(f, "disconnect {id}"),
+            Request::Disconnect(id) => write!(f, "disconnect {id}"),
             Request::List => write!(f, "list"),
             Request::Snapshot => write!(f, "snapshot"),
         }
@@ -89,7 +89,7 @@ impl fmt::Display for Reply {
                 in_doubt.iter().try_for_each(|gid| write!(f, "{gid} "))?;
                 recorded.iter().try_for_each(|decision| write!(f, "recorded {} ", decision.transaction))
             }
-            Reply::Snapshot(seen) => seen.iter().try_for_each(|id| write!(f, "{id} ")),
+            Reply::Snapshot(visible) => visible.iter().try_for_each(|id| write!(f, "{id} ")),
         }
     }
 }
@@ -178,7 +178,7 @@ impl Site {
             self.foreign_finished += usize::from(self.foreign.contains(&gid.to_string()));
         }
         match request {
-            Request::Hangup(transaction) => {
+            Request::Disconnect(transaction) => {
                 self.roll_back(*transaction);
                 Reply::Nothing
             }
@@ -205,7 +205,7 @@ impl Site {
             Request::IsRecorded(transaction) => {
                 Reply::Recorded(self.records.entry(*transaction).or_insert(None).clone())
             }
-            Request::Forget(transaction) => {
+            Request::DeleteDecision(transaction) => {
                 self.records.remove(transaction);
                 Reply::Nothing
             }
@@ -244,10 +244,10 @@ impl Site {
 
     fn record(&mut self, decision: &Decision, with_branch: bool, behavior: EngineBehavior) -> Input {
         let id = decision.transaction;
-        let possible = self.records.get(&id).is_none_or(Option::is_some)
+        let can_record = self.records.get(&id).is_none_or(Option::is_some)
             && (!with_branch || self.active.contains_key(&id))
             && behavior != EngineBehavior::Rejecting;
-        if !possible {
+        if !can_record {
             if with_branch {
                 self.roll_back(id);
             }

@@ -107,7 +107,7 @@ impl OutgoingEvents {
     /// Takes the events, if any, from a transaction that is about to commit. Fails with `NotSupported` if the
     /// transaction has also made other changes.
     pub(crate) fn take_from(txn: &dyn Transaction) -> Option<Result<Self>> {
-        let (topic, events) = txn.take_outgoing()?;
+        let (topic, events) = txn.take_broker_rows()?;
         Some(if txn.has_writes() {
             let message =
                 format!("a transaction that sends events to topic \"{}\" cannot change anything else", topic.name);

@@ -36,7 +36,7 @@ pub(super) fn encode_event(topic: &Table, broker_topic: &BrokerTopic, row: &[Val
 /// # Errors
 /// An error of class 22 or 23 if the record is not a valid event.
 pub(crate) fn decode_event(topic: &Table, broker_topic: &BrokerTopic, record: &Record) -> Result<Row> {
-    let Some(payload) = &record.value else { return Err(tombstone(record)) };
+    let Some(payload) = &record.value else { return Err(tombstone_error(record)) };
     let json = std::str::from_utf8(payload)
         .map_err(|_| Error::new(ErrorKind::InvalidEncoding, "record is not valid UTF-8"))?;
     let JsonParts::Members(fields) = json_parts(json.trim_start_matches('\u{feff}'))? else {
@@ -46,7 +46,7 @@ pub(crate) fn decode_event(topic: &Table, broker_topic: &BrokerTopic, record: &R
     for (name, json) in fields {
         match visible_columns(topic).zip(&mut row).find(|(column, _)| column.name == name) {
             Some((column, slot)) => {
-                *slot = value(&column.ty, json)
+                *slot = parse_json_value(&column.ty, json)
                     .and_then(|value| check_representable(&column.ty, value))
                     .map_err(|e| e.detail(format!("The invalid value is in field \"{name}\".")))?
             }
@@ -69,14 +69,14 @@ pub(crate) fn decode_event(topic: &Table, broker_topic: &BrokerTopic, record: &R
 
 /// Builds the error for a tombstone record. The error includes the key, because a dead-letter table from an older
 /// release has no key column.
-fn tombstone(record: &Record) -> Error {
+fn tombstone_error(record: &Record) -> Error {
     let error = Error::new(ErrorKind::InvalidText, "record is a tombstone and has no value");
     let Some(key) = &record.key else { return error };
-    let shown = match std::str::from_utf8(key) {
+    let key_text = match std::str::from_utf8(key) {
         Ok(key) if !key.contains('\0') => key.to_owned(),
         _ => text::to_text(&SqlType::Bytea, &Value::Bytea(key.clone())),
     };
-    error.detail(format!("The record's key is \"{shown}\"."))
+    error.detail(format!("The record's key is \"{key_text}\"."))
 }
 
 /// Returns the value of a column that the record's JSON omits.
@@ -96,12 +96,12 @@ fn check_representable(ty: &SqlType, value: Value) -> Result<Value> {
     Ok(value)
 }
 
-fn value(ty: &SqlType, json: &str) -> Result<Value> {
+fn parse_json_value(ty: &SqlType, json: &str) -> Result<Value> {
     match (ty, json.as_bytes().first()) {
         (SqlType::Json | SqlType::Jsonb, _) => text::parse(ty, json),
         (SqlType::Array(item), Some(b'[')) => match json_parts(json)? {
             JsonParts::Items(items) => {
-                items.iter().map(|json| value(item, json)).collect::<Result<_>>().map(Value::Array)
+                items.iter().map(|json| parse_json_value(item, json)).collect::<Result<_>>().map(Value::Array)
             }
             _ => text::parse(ty, json),
         },

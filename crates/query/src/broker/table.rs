@@ -64,8 +64,8 @@ impl TableProvider for BrokerTable {
         _: &[Expr],
         limit: Option<usize>,
     ) -> datafusion::common::Result<Arc<dyn ExecutionPlan>> {
-        let whole: Arc<dyn PartitionStream> = Arc::new(self.clone());
-        Ok(Arc::new(StreamingTableExec::try_new(self.schema.clone(), vec![whole], projection, [], false, limit)?))
+        let partition: Arc<dyn PartitionStream> = Arc::new(self.clone());
+        Ok(Arc::new(StreamingTableExec::try_new(self.schema.clone(), vec![partition], projection, [], false, limit)?))
     }
 }
 
@@ -102,9 +102,9 @@ impl Scan {
         let started = Instant::now();
         while self.remaining.iter().any(|extent| !extent.is_empty()) {
             let fetched = self.reader.fetch().await?;
-            let wanted =
+            let in_range =
                 fetched.records.iter().filter(|record| record.offset < self.remaining[record.partition as usize].end);
-            let events: Vec<Row> = wanted.map(|record| self.row(record)).collect();
+            let events: Vec<Row> = in_range.map(|record| self.row(record)).collect();
             for (extent, offset) in self.remaining.iter_mut().zip(fetched.offsets) {
                 extent.start = if fetched.caught_up { extent.end } else { offset };
             }
@@ -126,11 +126,11 @@ impl Scan {
 
     fn row(&self, record: &Record) -> Row {
         let topic = &self.table.topic;
-        let bare = |_| {
+        let implicit_row = |_| {
             records::visible_columns(topic)
                 .map(|column| records::implicit_value(&self.broker_topic, column, record))
                 .collect()
         };
-        records::decode_event(topic, &self.broker_topic, record).unwrap_or_else(bare)
+        records::decode_event(topic, &self.broker_topic, record).unwrap_or_else(implicit_row)
     }
 }

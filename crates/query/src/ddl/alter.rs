@@ -3,7 +3,7 @@
 //! Invariant: a constraint is added only after a query has verified that every row satisfies it, in the same
 //! transaction and under the table's exclusive lock.
 
-use super::constraint::{check_characteristics, check_name, check_nulls_distinct, foreign_key, index_columns};
+use super::constraint::{check_characteristics, check_nulls_distinct, default_check_name, foreign_key, index_columns};
 use super::create::constraint_name;
 use super::{Binder, BoundDdl, DdlStep, expression, quoted, relation_name};
 use crate::syntax::fold;
@@ -39,12 +39,12 @@ impl Binder<'_> {
         };
         let mut bound = BoundDdl::empty("ALTER TABLE");
         for operation in &alter.operations {
-            self.operation(table, operation, &mut bound)?;
+            self.bind_alter_operation(table, operation, &mut bound)?;
         }
         Ok(bound)
     }
 
-    fn operation(&self, table: &Table, operation: &AlterTableOperation, bound: &mut BoundDdl) -> Result<()> {
+    fn bind_alter_operation(&self, table: &Table, operation: &AlterTableOperation, bound: &mut BoundDdl) -> Result<()> {
         let change = |change: TableChange| CatalogCommand::AlterTable { table: table.name.clone(), change };
         match operation {
             AlterTableOperation::AddColumn { if_not_exists, column_def, column_position: None, .. } => {
@@ -152,7 +152,7 @@ impl Binder<'_> {
                     ),
                 );
             } else {
-                column.missing = expression::constant(self.state, expr, &column.ty)?;
+                column.missing = expression::evaluate_constant(self.state, expr, &column.ty)?;
             }
         }
         if column.identity.is_some() {
@@ -184,7 +184,7 @@ impl Binder<'_> {
                 }
                 ColumnOption::Unique(unique) => {
                     check_nulls_distinct(unique.nulls_distinct)?;
-                    bound.apply(self.unique(table, constraint, vec![name.clone()]));
+                    bound.apply(self.unique_constraint_command(table, constraint, vec![name.clone()]));
                 }
                 ColumnOption::Check(check) => self.add_table_check(table, &columns, constraint, &check.expr, bound)?,
                 ColumnOption::ForeignKey(key) => {
@@ -200,13 +200,14 @@ impl Binder<'_> {
     }
 
     fn alter_column(&self, table: &Table, name: &str, op: &AlterColumnOperation, bound: &mut BoundDdl) -> Result<()> {
-        let at = table.position_of(name).filter(|at| !table.columns[*at].hidden).ok_or_else(|| {
-            Error::new(
-                ErrorKind::UndefinedColumn,
-                format!("column \"{name}\" of relation \"{}\" does not exist", table.name),
-            )
-        })?;
-        let column = &table.columns[at];
+        let position =
+            table.position_of(name).filter(|position| !table.columns[*position].hidden).ok_or_else(|| {
+                Error::new(
+                    ErrorKind::UndefinedColumn,
+                    format!("column \"{name}\" of relation \"{}\" does not exist", table.name),
+                )
+            })?;
+        let column = &table.columns[position];
         let change = match op {
             AlterColumnOperation::SetNotNull => {
                 bound.steps.push(DdlStep::Check {
@@ -222,7 +223,7 @@ impl Binder<'_> {
             }
             AlterColumnOperation::DropNotNull => TableChange::SetNotNull { column: name.into(), not_null: false },
             AlterColumnOperation::SetDefault { value } => {
-                if column.generated.as_ref().is_some_and(super::create::is_always) {
+                if column.generated.as_ref().is_some_and(super::create::is_generated_always) {
                     return Err(Error::new(
                         ErrorKind::Syntax,
                         format!("column \"{name}\" of relation \"{}\" is an identity column", table.name),
@@ -257,7 +258,7 @@ impl Binder<'_> {
             TableConstraint::Unique(unique) => {
                 check_characteristics(unique.characteristics.as_ref())?;
                 check_nulls_distinct(unique.nulls_distinct)?;
-                bound.apply(self.unique(table, name, index_columns(&unique.columns)?));
+                bound.apply(self.unique_constraint_command(table, name, index_columns(&unique.columns)?));
                 Ok(())
             }
             TableConstraint::PrimaryKey(key) => {
@@ -268,7 +269,7 @@ impl Binder<'_> {
         }
     }
 
-    fn unique(&self, table: &Table, name: Option<String>, columns: Vec<String>) -> CatalogCommand {
+    fn unique_constraint_command(&self, table: &Table, name: Option<String>, columns: Vec<String>) -> CatalogCommand {
         CatalogCommand::CreateIndex {
             table: table.name.clone(),
             index: NewIndex { name, columns, unique: true, constraint: true },
@@ -284,20 +285,20 @@ impl Binder<'_> {
         bound: &mut BoundDdl,
     ) -> Result<()> {
         self.validate_check(expr, columns)?;
-        let taken = |n: &str| {
+        let is_taken = |n: &str| {
             table.checks.iter().any(|c| c.name == n)
                 || table.foreign_keys.iter().any(|k| k.name == n)
                 || table.indexes.iter().any(|i| i.constraint && i.name == n)
         };
         let name = match name {
-            Some(name) if taken(&name) => {
+            Some(name) if is_taken(&name) => {
                 return Err(Error::new(
                     ErrorKind::DuplicateObject,
                     format!("constraint \"{name}\" for relation \"{}\" already exists", table.name),
                 ));
             }
             Some(name) => name,
-            None => check_name(&table.name, expr, taken),
+            None => default_check_name(&table.name, expr, is_taken),
         };
         bound.steps.push(validate_check_step(&table.name, &name, &expr.to_string()));
         let change = TableChange::AddCheck { name, expression: expr.to_string() };
@@ -330,8 +331,9 @@ impl Binder<'_> {
             ));
         }
         let name = key.name.clone().unwrap_or_else(|| format!("{}_{}_fkey", table.name, key.columns.join("_")));
-        let given: Vec<String> = key.columns.iter().map(|c| format!("c.{} IS NOT NULL", quoted(c))).collect();
-        let same: Vec<String> = key
+        let not_null_conditions: Vec<String> =
+            key.columns.iter().map(|c| format!("c.{} IS NOT NULL", quoted(c))).collect();
+        let join_conditions: Vec<String> = key
             .columns
             .iter()
             .zip(&key.parent_columns)
@@ -342,9 +344,9 @@ impl Binder<'_> {
             sql: format!(
                 "SELECT 1 FROM {} AS c WHERE {} AND NOT EXISTS (SELECT 1 FROM {} AS p WHERE {}) LIMIT 1",
                 quoted(&table.name),
-                given.join(" AND "),
+                not_null_conditions.join(" AND "),
                 quoted(&parent.name),
-                same.join(" AND ")
+                join_conditions.join(" AND ")
             ),
             error: Error::new(
                 ErrorKind::ForeignKeyViolation,
@@ -406,10 +408,10 @@ topology.",
     let value = value.unwrap_or_default();
     match name.as_str() {
         "on_replica_down" => super::options::on_replica_down(&value).map(TableChange::SetOnReplicaDown),
-        "auto_split" => super::options::boolean(&name, &value).map(TableChange::SetAutoSplit),
-        "cache_ttl" => super::options::period(&name, &value).map(TableChange::SetCacheTtl),
+        "auto_split" => super::options::parse_boolean(&name, &value).map(TableChange::SetAutoSplit),
+        "cache_ttl" => super::options::parse_seconds(&name, &value).map(TableChange::SetCacheTtl),
         name if super::leaderless::OPTIONS.contains(&name) => {
-            super::leaderless::change(name, &value, catalog).map(TableChange::SetLeaderless)
+            super::leaderless::parse_change(name, &value, catalog).map(TableChange::SetLeaderless)
         }
         _ => unsupported(&name),
     }

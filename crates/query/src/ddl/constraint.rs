@@ -103,7 +103,7 @@ impl Binder<'_> {
                 ));
             }
             Some(name) => name,
-            None => check_name(&table.name, expr, |n| taken.contains(&n)),
+            None => default_check_name(&table.name, expr, |n| taken.contains(&n)),
         };
         table.checks.push((name, expr.to_string()));
         Ok(())
@@ -112,8 +112,8 @@ impl Binder<'_> {
 
 /// Returns PostgreSQL's default name for a CHECK constraint. The name includes the column name if the expression
 /// references exactly one column.
-pub(super) fn check_name(table: &str, expr: &ast::Expr, taken: impl Fn(&str) -> bool) -> String {
-    match expression::columns_of(expr).as_slice() {
+pub(super) fn default_check_name(table: &str, expr: &ast::Expr, taken: impl Fn(&str) -> bool) -> String {
+    match expression::referenced_columns(expr).as_slice() {
         [column] => atoll_model::choose_name(table, column, "check", taken),
         _ => atoll_model::choose_name(table, "", "check", taken),
     }
@@ -126,8 +126,8 @@ fn set_primary_key(table: &mut NewTable, name: Option<String>, columns: Vec<Stri
             format!("multiple primary keys for table \"{}\" are not allowed", table.name),
         ));
     }
-    for (at, column) in columns.iter().enumerate() {
-        if columns[..at].contains(column) {
+    for (position, column) in columns.iter().enumerate() {
+        if columns[..position].contains(column) {
             return Err(Error::new(
                 ErrorKind::DuplicateColumn,
                 format!("column \"{column}\" appears twice in primary key constraint"),
@@ -204,12 +204,12 @@ pub(super) fn foreign_key(key: &ForeignKeyConstraint) -> Result<NewForeignKey> {
     })
 }
 
-fn deferral(given: Option<&ConstraintCharacteristics>) -> Result<Deferral> {
-    let Some(given) = given else { return Ok(Deferral::Never) };
-    if given.enforced == Some(false) {
+fn deferral(characteristics: Option<&ConstraintCharacteristics>) -> Result<Deferral> {
+    let Some(characteristics) = characteristics else { return Ok(Deferral::Never) };
+    if characteristics.enforced == Some(false) {
         return Err(Error::unsupported("NOT ENFORCED constraints are not supported"));
     }
-    match (given.deferrable, &given.initially) {
+    match (characteristics.deferrable, &characteristics.initially) {
         (Some(false), Some(ast::DeferrableInitial::Deferred)) => {
             Err(Error::new(ErrorKind::Syntax, "constraint declared INITIALLY DEFERRED must be DEFERRABLE"))
         }
@@ -221,8 +221,8 @@ fn deferral(given: Option<&ConstraintCharacteristics>) -> Result<Deferral> {
 
 /// Validates the deferral options of a primary key or unique constraint. These are checked after each statement, which
 /// also satisfies plain DEFERRABLE.
-pub(super) fn check_characteristics(given: Option<&ConstraintCharacteristics>) -> Result<()> {
-    match deferral(given)? {
+pub(super) fn check_characteristics(characteristics: Option<&ConstraintCharacteristics>) -> Result<()> {
+    match deferral(characteristics)? {
         Deferral::Deferred => {
             Err(Error::unsupported("INITIALLY DEFERRED is not supported for primary key and unique constraints")
                 .hint("Only foreign keys can be deferred."))

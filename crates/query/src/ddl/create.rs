@@ -3,7 +3,7 @@
 //! Invariant: binding produces the final definition of every column, constraint and sequence of the new table.
 //! [`atoll_model::Catalog::apply`] adds only IDs and fragments.
 
-use super::kinds::{self, Periods};
+use super::kinds::{self, IntervalOptions};
 use super::{
     Binder, BoundDdl, DdlStep, fragment, options, parameters, relation_name, sequence, types, undefined_table,
 };
@@ -29,8 +29,8 @@ pub fn columns_from_schema(schema: &Schema, names: &[String]) -> Result<Vec<NewC
         return Err(Error::new(ErrorKind::Syntax, "too many column names were specified"));
     }
     let mut columns: Vec<NewColumn> = Vec::with_capacity(schema.fields().len());
-    for (at, field) in schema.fields().iter().enumerate() {
-        let name = names.get(at).map_or_else(|| shown(field.name()).to_owned(), Clone::clone);
+    for (position, field) in schema.fields().iter().enumerate() {
+        let name = names.get(position).map_or_else(|| shown(field.name()).to_owned(), Clone::clone);
         let ty = SqlType::of_field(field).ok_or_else(|| {
             Error::unsupported(format!("cannot store column \"{name}\" of type {} in a table", field.data_type()))
         })?;
@@ -82,15 +82,15 @@ impl Binder<'_> {
             ));
         }
         let mut table = NewTable::new(&create.name, columns.unwrap_or_default());
-        for (at, column) in create.columns.iter().enumerate() {
-            for like in create.like.iter().filter(|l| l.at == at) {
-                self.like(&mut table, like)?;
+        for (position, column) in create.columns.iter().enumerate() {
+            for like in create.like.iter().filter(|l| l.at == position) {
+                self.copy_like_clause(&mut table, like)?;
             }
             let column = self.column(&table.name, column)?;
             add_column(&mut table.columns, column)?;
         }
         for like in create.like.iter().filter(|l| l.at >= create.columns.len()) {
-            self.like(&mut table, like)?;
+            self.copy_like_clause(&mut table, like)?;
         }
         // Bind constraints after all columns, because they can reference any of them.
         for column in &create.columns {
@@ -107,17 +107,17 @@ impl Binder<'_> {
                 column.not_null = true;
             }
         }
-        let options = options::read(&create.options, create.tablespace.as_ref())?;
-        if let Some(broker) = self.broker_of(create, &options)? {
-            return Ok(super::topic::at_broker(table, broker, options.retention.flatten()));
+        let options = options::parse_table_options(&create.options, create.tablespace.as_ref())?;
+        if let Some(broker) = self.broker_topic_definition(create, &options)? {
+            return Ok(super::topic::create_broker_topic(table, broker, options.retention.flatten()));
         }
-        let periods = Periods { retention: options.retention, refresh: options.refresh };
-        fragment::allocate(&mut table, create.partition_by.as_ref(), options, self.catalog)?;
+        let periods = IntervalOptions { retention: options.retention, refresh: options.refresh };
+        fragment::apply_placement(&mut table, create.partition_by.as_ref(), options, self.catalog)?;
         if let Some(adopted) = &create.adopted {
             return adopt(table, adopted.clone(), create.query.is_some());
         }
         let refers_to_blobs = table.foreign_keys.iter().any(|key| key.parent == BLOBS_TABLE);
-        let mut bound = self.create_kind(create, table, &periods)?;
+        let mut bound = self.create_table_of_kind(create, table, &periods)?;
         if refers_to_blobs {
             bound.steps.insert(0, DdlStep::Apply(CatalogCommand::CreateBlobs));
         }
@@ -133,8 +133,8 @@ impl Binder<'_> {
                 format!("column name \"{name}\" conflicts with a system column name"),
             ));
         }
-        let serial = types::serial(&def.data_type);
-        let (merge, merged) = super::leaderless::merged_type(&def.data_type).unzip();
+        let serial = types::serial_base_type(&def.data_type);
+        let (merge, merged) = super::leaderless::crdt_column_type(&def.data_type).unzip();
         let ty = match serial.clone().or(merged) {
             Some(ty) => ty,
             None => types::sql_type(&def.data_type)?,
@@ -142,7 +142,8 @@ impl Binder<'_> {
         let mut column = NewColumn { merge, ..plain_column(name, ty) };
         if serial.is_some() {
             column.not_null = true;
-            column.identity = Some((false, sequence::owned(self.catalog, table, &column.name, &column.ty, &[])?));
+            column.identity =
+                Some((false, sequence::define_owned(self.catalog, table, &column.name, &column.ty, &[])?));
         }
         let mut nullable = false;
         for option in &def.options {
@@ -184,7 +185,7 @@ impl Binder<'_> {
                     let options = sequence_options.as_deref().unwrap_or_default();
                     column.not_null = true;
                     column.identity =
-                        Some((always, sequence::owned(self.catalog, table, &column.name, &column.ty, options)?));
+                        Some((always, sequence::define_owned(self.catalog, table, &column.name, &column.ty, options)?));
                 }
                 ColumnOption::Generated { .. } => {
                     return Err(Error::unsupported("generated columns are not supported")
@@ -208,7 +209,7 @@ impl Binder<'_> {
         Ok(column)
     }
 
-    fn like(&self, table: &mut NewTable, like: &Like) -> Result<()> {
+    fn copy_like_clause(&self, table: &mut NewTable, like: &Like) -> Result<()> {
         let source = self.catalog.table(&like.table).ok_or_else(|| undefined_table(&like.table))?;
         for column in source.columns.iter().filter(|c| !c.hidden) {
             let mut new_column = plain_column(column.name.clone(), column.ty.clone());
@@ -255,7 +256,7 @@ impl Binder<'_> {
         let mut ctes: Vec<String> = vec![];
         collect_ctes(&create.query, &mut ctes);
         let mut depends_on = vec![];
-        self.relations_read(&*create.query, &ctes, &mut depends_on);
+        self.collect_referenced_relations(&*create.query, &ctes, &mut depends_on);
         let mut bound = BoundDdl::single(
             "CREATE VIEW",
             CatalogCommand::CreateView {
@@ -272,7 +273,12 @@ impl Binder<'_> {
 
     /// Appends to `relations` the relations that a statement references. They become the dependencies of a stored
     /// statement.
-    pub(super) fn relations_read(&self, tree: &impl ast::Visit, ctes: &[String], found: &mut Vec<String>) {
+    pub(super) fn collect_referenced_relations(
+        &self,
+        tree: &impl ast::Visit,
+        ctes: &[String],
+        relations: &mut Vec<String>,
+    ) {
         crate::syntax::relations(tree, |relation| {
             let schema = match relation.0.as_slice() {
                 [ObjectNamePart::Identifier(schema), _] => fold(schema),
@@ -283,8 +289,8 @@ impl Binder<'_> {
             if let Some(ObjectNamePart::Identifier(last)) = relation.0.last() {
                 let last = format!("{prefix}{}", fold(last));
                 let cte = relation.0.len() == 1 && ctes.contains(&last);
-                if is_stored && !cte && self.catalog.names.contains_key(&last) && !found.contains(&last) {
-                    found.push(last);
+                if is_stored && !cte && self.catalog.names.contains_key(&last) && !relations.contains(&last) {
+                    relations.push(last);
                 }
             }
         });
@@ -301,7 +307,7 @@ fn adopt(mut table: NewTable, adopted: String, has_query: bool) -> Result<BoundD
         return reject("adopted table must have exactly one fragment and one replica");
     }
     if table.fragmentation == NewFragmentation::Default {
-        table.fragmentation = NewFragmentation::Copies;
+        table.fragmentation = NewFragmentation::Replicated;
     }
     let mut bound = BoundDdl::empty("CREATE TABLE");
     let checks =
@@ -333,7 +339,7 @@ pub(super) fn find_key_column<'c>(columns: &'c mut [NewColumn], name: &str) -> R
 }
 
 /// Returns true if the column is GENERATED ALWAYS AS IDENTITY.
-pub(super) fn is_always(generated: &Generated) -> bool {
+pub(super) fn is_generated_always(generated: &Generated) -> bool {
     matches!(generated, Generated::Always(_))
 }
 

@@ -123,10 +123,10 @@ impl Binder<'_> {
             })
             .collect();
         let mut constraint_drops = vec![];
-        for (at, child) in dropped.iter().enumerate() {
+        for (index, child) in dropped.iter().enumerate() {
             // A foreign key blocks the drop if its parent is dropped before the child.
             for key in &child.foreign_keys {
-                if dropped[..at].iter().any(|parent| parent.id == key.parent) {
+                if dropped[..index].iter().any(|parent| parent.id == key.parent) {
                     constraint_drops.push(super::DdlStep::Apply(CatalogCommand::AlterTable {
                         table: child.name.clone(),
                         change: TableChange::DropConstraint { name: key.name.clone() },
@@ -183,9 +183,9 @@ impl Binder<'_> {
             }
         }
         let cascade = matches!(truncate.cascade, Some(CascadeOption::Cascade));
-        let mut at = 0;
-        while at < tables.len() {
-            let id = self.catalog.table(&tables[at]).map(|t| t.id);
+        let mut index = 0;
+        while index < tables.len() {
+            let id = self.catalog.table(&tables[index]).map(|t| t.id);
             for child in self.catalog.tables.values() {
                 let refers = child.foreign_keys.iter().any(|k| Some(k.parent) == id);
                 if refers && !tables.contains(&child.name) {
@@ -193,7 +193,7 @@ impl Binder<'_> {
                         return Err(Error::unsupported(
                             "cannot truncate a table referenced in a foreign key constraint",
                         )
-                        .detail(format!("Table \"{}\" references \"{}\".", child.name, tables[at]))
+                        .detail(format!("Table \"{}\" references \"{}\".", child.name, tables[index]))
                         .hint(format!(
                             "Truncate table \"{}\" at the same time, or use TRUNCATE ... CASCADE.",
                             child.name
@@ -202,7 +202,7 @@ impl Binder<'_> {
                     tables.push(child.name.clone());
                 }
             }
-            at += 1;
+            index += 1;
         }
         let restart_identity = matches!(truncate.identity, Some(TruncateIdentityOption::Restart));
         Ok(BoundDdl::single("TRUNCATE TABLE", CatalogCommand::Truncate { tables, restart_identity }))

@@ -9,13 +9,14 @@ impl Binder<'_> {
     /// Binds CREATE ENDPOINT. The caller validates the endpoint's statements before applying the result.
     pub(super) fn create_endpoint(&self, new: &CreateEndpoint) -> Result<BoundDdl> {
         let definition = Box::new(new.definition()?);
-        let depends_on = self.relations_named(definition.statements.iter().map(|statement| statement.sql.as_str()))?;
+        let depends_on =
+            self.referenced_relations(definition.statements.iter().map(|statement| statement.sql.as_str()))?;
         let replace = new.replace;
         Ok(BoundDdl::single("CREATE ENDPOINT", CatalogCommand::CreateEndpoint { definition, depends_on, replace }))
     }
 
     /// Returns the names of the relations that stored statements depend on.
-    pub(super) fn relations_named<'s>(&self, statements: impl Iterator<Item = &'s str>) -> Result<Vec<String>> {
+    pub(super) fn referenced_relations<'s>(&self, statements: impl Iterator<Item = &'s str>) -> Result<Vec<String>> {
         let mut names = vec![];
         for statement in statements {
             for item in parse::parse(statement)? {
@@ -24,7 +25,7 @@ impl Binder<'_> {
                     if let Ast::Query(query) = ast.as_ref() {
                         create::collect_ctes(query, &mut ctes);
                     }
-                    self.relations_read(ast.as_ref(), &ctes, &mut names);
+                    self.collect_referenced_relations(ast.as_ref(), &ctes, &mut names);
                 }
             }
         }

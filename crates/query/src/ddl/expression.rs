@@ -65,7 +65,7 @@ impl Binder<'_> {
             reject_aggregates(&planned, "DEFAULT expressions")?;
             zones::check_definition(&planned, zones::of(self.state.config_options()))?;
             let given = planned.get_type(&schema).map_err(plan_error)?;
-            if !assignable(&given, ty) {
+            if !is_assignable(&given, ty) {
                 let name = SqlType::of_arrow(&given).map_or_else(|| given.to_string(), |t| t.to_string());
                 return Err(Error::new(
                     ErrorKind::DatatypeMismatch,
@@ -75,7 +75,7 @@ impl Binder<'_> {
         }
         if !is_volatile(self.state, expr) && !depends_on_session(self.state, expr) {
             // If the default cannot be converted to the column type, fail now rather than at the first INSERT.
-            let value = constant(self.state, expr, ty)?;
+            let value = evaluate_constant(self.state, expr, ty)?;
             if let Some(Literal::Text(given)) = literal(expr)
                 && zones::is_session_dependent(ty, &given)
                 && text::parse(ty, &given).ok().as_ref() != Some(&value)
@@ -91,14 +91,14 @@ impl Binder<'_> {
 /// Returns true if the expression is volatile, such as `random()` or `nextval(…)`.
 pub(super) fn is_volatile(state: &SessionState, expr: &ast::Expr) -> bool {
     plan(state, expr, &DFSchema::empty()).map_or(true, |planned| {
-        let mut found = false;
+        let mut has_volatile_call = false;
         let _ = datafusion::common::tree_node::TreeNode::apply(&planned, |node| {
             if let Expr::ScalarFunction(call) = node {
-                found |= call.func.signature().volatility == Volatility::Volatile;
+                has_volatile_call |= call.func.signature().volatility == Volatility::Volatile;
             }
             Ok(datafusion::common::tree_node::TreeNodeRecursion::Continue)
         });
-        found
+        has_volatile_call
     })
 }
 
@@ -117,7 +117,7 @@ fn plan(state: &SessionState, expr: &ast::Expr, schema: &DFSchema) -> Result<Exp
 ///
 /// # Errors
 /// Any parse error of the type, or `InvalidTableDefinition` if the expression is not constant.
-pub fn constant(state: &SessionState, expr: &ast::Expr, ty: &SqlType) -> Result<Value> {
+pub fn evaluate_constant(state: &SessionState, expr: &ast::Expr, ty: &SqlType) -> Result<Value> {
     let zone = zones::of(state.config_options());
     match literal(expr) {
         Some(Literal::Null) => return Ok(Value::Null),
@@ -203,7 +203,7 @@ fn literal(expr: &ast::Expr) -> Option<Literal> {
 }
 
 /// Approximates PostgreSQL's assignment casts by type category.
-fn assignable(from: &DataType, to: &SqlType) -> bool {
+fn is_assignable(from: &DataType, to: &SqlType) -> bool {
     let Some(from) = SqlType::of_arrow(from) else { return false };
     let numeric = |t: &SqlType| {
         matches!(
@@ -254,23 +254,23 @@ pub(crate) fn reject_subqueries(expr: &ast::Expr, clause: &str) -> Result<()> {
 
 fn reject_aggregates(expr: &Expr, clause: &str) -> Result<()> {
     use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-    let mut found = None;
+    let mut disallowed_call = None;
     let _ = expr.apply(|e| {
         match e {
-            Expr::AggregateFunction(_) => found = Some((ErrorKind::Grouping, "aggregate")),
-            Expr::WindowFunction(_) => found = Some((ErrorKind::Windowing, "window")),
+            Expr::AggregateFunction(_) => disallowed_call = Some((ErrorKind::Grouping, "aggregate")),
+            Expr::WindowFunction(_) => disallowed_call = Some((ErrorKind::Windowing, "window")),
             _ => {}
         }
         Ok(TreeNodeRecursion::Continue)
     });
-    match found {
+    match disallowed_call {
         Some((kind, name)) => Err(Error::new(kind, format!("{name} functions are not allowed in {clause}"))),
         None => Ok(()),
     }
 }
 
 /// Returns the distinct columns that an expression references, in order of appearance.
-pub fn columns_of(expr: &ast::Expr) -> Vec<String> {
+pub fn referenced_columns(expr: &ast::Expr) -> Vec<String> {
     let mut names: Vec<String> = vec![];
     let _ = syntax::expressions(expr, |e| {
         let name = match e {

@@ -16,7 +16,7 @@ use atoll_model::{
 ///
 /// # Errors
 /// `InvalidParameterValue` or `InvalidTableDefinition` if they conflict. `UndefinedObject` for an unknown site.
-pub(super) fn allocate(
+pub(super) fn apply_placement(
     table: &mut NewTable,
     partition_by: Option<&(PartitionKind, Vec<String>)>,
     options: TableOptions,
@@ -35,22 +35,25 @@ pub(super) fn allocate(
                     "cannot specify sites, fragments or replicas for a co-located table, which inherits them from its parent",
                 ));
             }
-            let parents = catalog.table(parent).map(|parent| replication(catalog, parent));
+            let parent_replication = catalog.table(parent).map(|parent| replication(catalog, parent));
             // If either table is leaderless, let the catalog report a more specific error.
-            let differ = |(own, parents): (&Replication, &Replication)| {
-                own != parents && ![own, parents].iter().any(|one| matches!(one, Replication::Leaderless(_)))
+            let conflicts = |(child_replication, parent_replication): (&Replication, &Replication)| {
+                child_replication != parent_replication
+                    && ![child_replication, parent_replication]
+                        .iter()
+                        .any(|mode| matches!(mode, Replication::Leaderless(_)))
             };
-            if options.replication.as_ref().zip(parents.as_ref()).is_some_and(differ) {
+            if options.replication.as_ref().zip(parent_replication.as_ref()).is_some_and(conflicts) {
                 return Err(invalid("co-located table must have the same replication as its parent")
                     .hint("Omit the \"replication\" option."));
             }
             let column = options.colocate_on.clone().unwrap_or_default();
-            column_exists(table, &column)?;
+            check_column_exists(table, &column)?;
             NewFragmentation::Derived { parent: parent.clone(), column }
         }
         (None, Some((kind, columns))) => {
             for column in columns {
-                column_exists(table, column)?;
+                check_column_exists(table, column)?;
             }
             match (kind, columns.as_slice()) {
                 (PartitionKind::List, [column]) => NewFragmentation::List(column.clone()),
@@ -65,7 +68,7 @@ pub(super) fn allocate(
             }
         }
         (None, None) if options.replication.is_some() && options.fragments.is_none() && options.replicas.is_none() => {
-            NewFragmentation::Copies
+            NewFragmentation::Replicated
         }
         (None, None) => NewFragmentation::Default,
     };
@@ -82,7 +85,7 @@ pub(super) fn allocate(
     {
         return Err(invalid("no sites exist"));
     }
-    check_members(&options, catalog)?;
+    check_group_size(&options, catalog)?;
     let sites = if options.sites.is_empty() { catalog.sites.len() } else { options.sites.len() };
     if let Some(replicas) = options.replicas
         && replicas as usize > sites
@@ -96,7 +99,7 @@ pub(super) fn allocate(
     match options.replication {
         Some(Replication::Leaderless(_)) => {
             table.replication =
-                Replication::Leaderless(Box::new(super::leaderless::read(&options.leaderless, catalog)?));
+                Replication::Leaderless(Box::new(super::leaderless::parse_options(&options.leaderless, catalog)?));
         }
         Some(replication) => table.replication = replication,
         None => {}
@@ -114,7 +117,7 @@ pub(super) fn allocate(
 }
 
 /// Validates `replicas` for a quorum table, where it is the size of each replica group created for the table.
-fn check_members(options: &TableOptions, catalog: &Catalog) -> Result<()> {
+fn check_group_size(options: &TableOptions, catalog: &Catalog) -> Result<()> {
     let (Some(Replication::Quorum), Some(replicas)) = (&options.replication, options.replicas) else { return Ok(()) };
     let invalid = |message: String| Error::new(ErrorKind::InvalidParameterValue, message);
     if are_groups(&options.sites, catalog) {
@@ -132,9 +135,9 @@ fn check_members(options: &TableOptions, catalog: &Catalog) -> Result<()> {
 
 /// Rejects a fragment's `replication` option unless it matches the mode implied by the table and the fragment's sites.
 fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -> Result<()> {
-    let is_stored_at_groups = match (&options.sites[..], catalog.allocations.get(&table.id)) {
+    let is_stored_on_groups = match (&options.sites[..], catalog.allocations.get(&table.id)) {
         ([], Some(Allocation { sites, .. })) => !sites.is_empty() && sites.iter().all(|site| catalog.is_group(*site)),
-        (named, _) => are_groups(named, catalog),
+        (site_names, _) => are_groups(site_names, catalog),
     };
     let invalid = |message: String| Error::new(ErrorKind::InvalidParameterValue, message);
     let requests_leaderless =
@@ -145,7 +148,7 @@ fn check_replication(table: &Table, options: &TableOptions, catalog: &Catalog) -
         return Err(invalid("leaderless replication can be configured only for a whole table".into())
             .hint("Omit the option from the fragment."));
     }
-    match (&options.replication, is_stored_at_groups || table.replication == Replication::Quorum) {
+    match (&options.replication, is_stored_on_groups || table.replication == Replication::Quorum) {
         (Some(Replication::All), true) => {
             Err(invalid("fragment stored on a replica group must use quorum replication".into())
                 .hint("Omit the \"replication\" option."))
@@ -166,11 +169,12 @@ fn are_groups(sites: &[String], catalog: &Catalog) -> bool {
 
 /// Returns the default fragment count in a cluster. It is large enough for nodes that join later to receive a share.
 fn default_fragment_count(catalog: &Catalog) -> Option<u32> {
-    let at_nodes = catalog.sites.values().filter(|site| site.node().is_some()).count();
-    (at_nodes > 0).then(|| u32::try_from(at_nodes * 4).unwrap_or(u32::MAX).clamp(12, options::MAX_FRAGMENTS))
+    let node_site_count = catalog.sites.values().filter(|site| site.node().is_some()).count();
+    (node_site_count > 0)
+        .then(|| u32::try_from(node_site_count * 4).unwrap_or(u32::MAX).clamp(12, options::MAX_FRAGMENTS))
 }
 
-fn column_exists(table: &NewTable, column: &str) -> Result<()> {
+fn check_column_exists(table: &NewTable, column: &str) -> Result<()> {
     if table.columns.iter().any(|c| c.name == column) {
         return Ok(());
     }
@@ -197,7 +201,7 @@ impl Binder<'_> {
             ));
         }
         let table = self.catalog.table(&create.parent).ok_or_else(|| undefined_table(&create.parent))?;
-        let options = options::read(&create.options, create.tablespace.as_ref())?;
+        let options = options::parse_table_options(&create.options, create.tablespace.as_ref())?;
         if options.fragments.is_some()
             || options.colocate_with.is_some()
             || options.read_balance.is_some()
@@ -219,7 +223,7 @@ impl Binder<'_> {
             .into_iter()
             .map(|p| (table.columns[p].name.clone(), table.columns[p].ty.clone()))
             .collect();
-        let wrong = |kind: &str| {
+        let invalid_bounds = |kind: &str| {
             Error::new(ErrorKind::InvalidTableDefinition, format!("invalid bound specification for a {kind} partition"))
         };
         let bounds = match (&table.fragmentation, &create.bounds) {
@@ -257,9 +261,9 @@ impl Binder<'_> {
                 }
                 FragmentBounds::Hash { modulus: *modulus, remainder: *remainder }
             }
-            (Fragmentation::List(_), _) => return Err(wrong("list")),
-            (Fragmentation::Range(_), _) => return Err(wrong("range")),
-            (Fragmentation::Hash(_), _) => return Err(wrong("hash")),
+            (Fragmentation::List(_), _) => return Err(invalid_bounds("list")),
+            (Fragmentation::Range(_), _) => return Err(invalid_bounds("range")),
+            (Fragmentation::Hash(_), _) => return Err(invalid_bounds("hash")),
         };
         let adopted = create.adopted.clone();
         let checks = match adopted {
@@ -280,20 +284,20 @@ impl Binder<'_> {
         expr: &datafusion::sql::sqlparser::ast::Expr,
         (name, ty): &(String, SqlType),
     ) -> Result<Value> {
-        expression::constant(self.state, expr, ty).map_err(|e| match e.kind() {
+        expression::evaluate_constant(self.state, expr, ty).map_err(|e| match e.kind() {
             ErrorKind::InvalidTableDefinition => e,
             _ => Error::new(e.kind(), format!("invalid partition bound for column \"{name}\": {}", e.message())),
         })
     }
 
-    fn range_bound(&self, given: &[parse::Bound], keys: &[(String, SqlType)]) -> Result<Vec<RangeBound>> {
-        if given.len() != keys.len() {
+    fn range_bound(&self, bounds: &[parse::Bound], keys: &[(String, SqlType)]) -> Result<Vec<RangeBound>> {
+        if bounds.len() != keys.len() {
             return Err(Error::new(
                 ErrorKind::InvalidTableDefinition,
                 "FROM and TO must specify exactly one value per partitioning column",
             ));
         }
-        given
+        bounds
             .iter()
             .zip(keys)
             .map(|(bound, key)| {

@@ -21,25 +21,31 @@ impl Binder<'_> {
     /// # Errors
     /// `UndefinedTable` if a named table does not exist. `NotSupported`, with a reason for each table that cannot be
     /// imported.
-    pub fn import_schema(&self, site: &Site, schema: &str, chosen: &Chosen, tables: &[SiteTable]) -> Result<BoundDdl> {
-        let named = match chosen {
+    pub fn import_schema(
+        &self,
+        site: &Site,
+        schema: &str,
+        selection: &Chosen,
+        tables: &[SiteTable],
+    ) -> Result<BoundDdl> {
+        let listed_names = match selection {
             Chosen::All => &[][..],
             Chosen::Only(names) | Chosen::AllBut(names) => names,
         };
-        if let Some(name) = named.iter().find(|name| !tables.iter().any(|t| t.name == **name)) {
+        if let Some(name) = listed_names.iter().find(|name| !tables.iter().any(|t| t.name == **name)) {
             return Err(Error::new(
                 ErrorKind::UndefinedTable,
                 format!("table \"{schema}.{name}\" does not exist at site \"{}\"", site.name),
             ));
         }
-        let wanted = |table: &&SiteTable| match chosen {
+        let is_selected = |table: &&SiteTable| match selection {
             Chosen::All => true,
             Chosen::Only(names) => names.contains(&table.name),
             Chosen::AllBut(names) => !names.contains(&table.name),
         };
         let mut bound = BoundDdl::empty("IMPORT FOREIGN SCHEMA");
         let (mut reasons, mut rejected) = (vec![], vec![]);
-        for table in tables.iter().filter(wanted) {
+        for table in tables.iter().filter(is_selected) {
             match self.import_table(site, schema, table) {
                 Ok(new) => bound.apply(CatalogCommand::CreateTable(Box::new(new))),
                 Err(reason) => {
@@ -51,10 +57,10 @@ impl Binder<'_> {
         if reasons.is_empty() {
             return Ok(bound);
         }
-        let more = reasons.len().saturating_sub(MAX_REASONS);
+        let omitted_count = reasons.len().saturating_sub(MAX_REASONS);
         reasons.truncate(MAX_REASONS);
-        if more > 0 {
-            reasons.push(format!("and {more} more"));
+        if omitted_count > 0 {
+            reasons.push(format!("and {omitted_count} more"));
         }
         let tables = if rejected.len() == 1 { "table" } else { "tables" };
         Err(Error::unsupported(format!(
@@ -82,7 +88,7 @@ impl Binder<'_> {
         let key = match (&table.key, unique.iter().position(all_not_null)) {
             (Some(key), _) => key.clone(),
             // A unique index on NOT NULL columns can serve as the primary key.
-            (None, Some(at)) => unique.remove(at),
+            (None, Some(position)) => unique.remove(position),
             (None, None) => return Err("no primary key or unique index on NOT NULL columns".into()),
         };
         Ok(NewTable {
@@ -91,7 +97,7 @@ impl Binder<'_> {
                 .into_iter()
                 .map(|columns| NewIndex { name: None, columns, unique: true, constraint: true })
                 .collect(),
-            fragmentation: NewFragmentation::Copies,
+            fragmentation: NewFragmentation::Replicated,
             sites: vec![site.name.clone()],
             adopted: Some(format!("{schema}.{}", table.name)),
             ..NewTable::new(&table.name, columns)
@@ -99,7 +105,7 @@ impl Binder<'_> {
     }
 
     fn import_column(&self, table: &SiteTable, column: &SiteColumn) -> std::result::Result<NewColumn, String> {
-        let Some(ty) = column.ty.clone() else { return Err(format!("has unsupported type {}", column.declared)) };
+        let Some(ty) = column.ty.clone() else { return Err(format!("has unsupported type {}", column.declared_type)) };
         if let Some(problem) = column.problem {
             return Err(format!("cannot be written: {problem}"));
         }
@@ -113,9 +119,11 @@ impl Binder<'_> {
             merge: None,
         };
         if let Some(sequence) = &column.sequence {
-            let own = sequence::owned(self.catalog, &table.name, &new_column.name, &new_column.ty, &[])
-                .map_err(|e| e.to_string())?;
-            new_column.identity = Some((false, atoll_model::NewSequence { name: own.name, ..sequence.clone() }));
+            let default_sequence =
+                sequence::define_owned(self.catalog, &table.name, &new_column.name, &new_column.ty, &[])
+                    .map_err(|e| e.to_string())?;
+            new_column.identity =
+                Some((false, atoll_model::NewSequence { name: default_sequence.name, ..sequence.clone() }));
         } else if let Some(default) = &column.default {
             let default_sql = parse::parse_expression(default)
                 .and_then(|expr| self.validate_default(&new_column.name, &new_column.ty, &expr));

@@ -13,15 +13,15 @@ pub(super) const OPTIONS: [&str; 5] = ["write_quorum", "read_quorum", "sloppy_qu
 ///
 /// # Errors
 /// `InvalidParameterValue`, or `UndefinedObject` for an unknown site.
-pub(super) fn read(options: &[(String, String)], catalog: &Catalog) -> Result<LeaderlessOptions> {
+pub(super) fn parse_options(options: &[(String, String)], catalog: &Catalog) -> Result<LeaderlessOptions> {
     let mut leaderless = LeaderlessOptions::default();
     for (name, value) in options {
         if name != "conflict" {
-            leaderless.change(change(name, value, catalog)?);
+            leaderless.apply_change(parse_change(name, value, catalog)?);
             continue;
         }
-        let is_named = |conflict: &Conflict| conflict.name().eq_ignore_ascii_case(value);
-        let conflict = [Conflict::Lww, Conflict::Vector, Conflict::Crdt].into_iter().find(is_named);
+        let matches_value = |conflict: &Conflict| conflict.name().eq_ignore_ascii_case(value);
+        let conflict = [Conflict::Lww, Conflict::Vector, Conflict::Crdt].into_iter().find(matches_value);
         leaderless.conflict =
             conflict.ok_or_else(|| invalid(name, value).detail("Valid values: lww, vector, crdt."))?;
     }
@@ -31,18 +31,18 @@ pub(super) fn read(options: &[(String, String)], catalog: &Catalog) -> Result<Le
 /// Parses one option into a `LeaderlessChange`.
 ///
 /// # Errors
-/// See [`read`]. `NotSupported` for `conflict`, which cannot be changed.
-pub(super) fn change(name: &str, value: &str, catalog: &Catalog) -> Result<LeaderlessChange> {
+/// See [`parse_options`]. `NotSupported` for `conflict`, which cannot be changed.
+pub(super) fn parse_change(name: &str, value: &str, catalog: &Catalog) -> Result<LeaderlessChange> {
     let mut change = LeaderlessChange::default();
     match name {
-        "write_quorum" => change.write_quorum = Some(super::options::number(name, value, 64)?),
-        "read_quorum" => change.read_quorum = Some(super::options::number(name, value, 64)?),
+        "write_quorum" => change.write_quorum = Some(super::options::parse_positive_int(name, value, 64)?),
+        "read_quorum" => change.read_quorum = Some(super::options::parse_positive_int(name, value, 64)?),
         "sloppy_quorum" => {
             let flag =
                 text::parse_bool(value).map_err(|_| invalid(name, value).detail("Valid values: true, false."))?;
             change.sloppy_quorum = Some(flag);
         }
-        "topology" => change.topology = Some(topology(value, catalog)?),
+        "topology" => change.topology = Some(parse_topology(value, catalog)?),
         _ => {
             return Err(Error::unsupported(format!("changing table option \"{name}\" is not supported"))
                 .hint("Create a new table and copy the rows with INSERT … SELECT."));
@@ -51,7 +51,7 @@ pub(super) fn change(name: &str, value: &str, catalog: &Catalog) -> Result<Leade
     Ok(change)
 }
 
-fn topology(value: &str, catalog: &Catalog) -> Result<Topology> {
+fn parse_topology(value: &str, catalog: &Catalog) -> Result<Topology> {
     let edge = |edge: &str| match edge.split("->").map(name_in_option).collect::<Vec<_>>().as_slice() {
         [from, to] if !from.is_empty() && !to.is_empty() && from != to => {
             Ok((catalog.site_named(from)?, catalog.site_named(to)?))
@@ -68,7 +68,7 @@ fn topology(value: &str, catalog: &Catalog) -> Result<Topology> {
 }
 
 /// Returns the merge rule and the underlying SQL type if `name` is `counter` or `text_set`.
-pub(super) fn merged_type(name: &DataType) -> Option<(Merge, SqlType)> {
+pub(super) fn crdt_column_type(name: &DataType) -> Option<(Merge, SqlType)> {
     let DataType::Custom(..) = name else { return None };
     let name = name_in_option(&name.to_string());
     let types = [(Merge::Counter, SqlType::Int8), (Merge::Set, SqlType::Array(Box::new(SqlType::Text)))];

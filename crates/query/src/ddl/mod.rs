@@ -25,10 +25,10 @@ mod types;
 
 pub(crate) use create::collect_ctes;
 pub use create::columns_from_schema;
-pub use expression::columns_of;
-pub(crate) use expression::{constant, reject_subqueries};
+pub use expression::referenced_columns;
+pub(crate) use expression::{evaluate_constant, reject_subqueries};
 pub(crate) use roles::{alter_role, create_role};
-pub use types::{reduced_digits, sql_type};
+pub use types::{sql_type, types_with_excess_precision};
 
 use crate::pg::parse::Statement;
 use crate::syntax::fold;
@@ -124,12 +124,12 @@ fn has_site(catalog: &Catalog, name: &str) -> bool {
 /// Returns a step that checks that `site` stores no blobs.
 fn no_blobs_check(catalog: &Catalog, site: &str) -> Option<DdlStep> {
     catalog.table(BLOBS_TABLE)?;
-    let of_site = format!("site = '{}'", site.replace('\'', "''"));
+    let site_filter = format!("site = '{}'", site.replace('\'', "''"));
     Some(DdlStep::Check {
         locked_tables: vec![BLOBS_TABLE.to_owned()],
-        sql: format!("SELECT 1 FROM {BLOBS_TABLE} WHERE {of_site} LIMIT 1"),
+        sql: format!("SELECT 1 FROM {BLOBS_TABLE} WHERE {site_filter} LIMIT 1"),
         error: Error::new(ErrorKind::DependentObjects, format!("cannot drop site \"{site}\" because it stores blobs"))
-            .detail(format!("To list them, run SELECT id FROM {BLOBS_TABLE} WHERE {of_site}.")),
+            .detail(format!("To list them, run SELECT id FROM {BLOBS_TABLE} WHERE {site_filter}.")),
     })
 }
 
@@ -208,7 +208,7 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
             binder.alter_sequence(name, *if_exists, *restart, owned_by.as_ref())?
         }
         Statement::AddIdentity(identity) => binder.add_identity(identity)?,
-        Statement::Sql(statement) => return binder.sql(statement),
+        Statement::Sql(statement) => return binder.bind_standard_sql(statement),
         // Bound by `Binder::import_schema`, after the site's tables have been fetched.
         Statement::ImportSchema { .. } => return Ok(None),
         // Refreshing runs a query, so it is not bound here.
@@ -240,7 +240,7 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
 }
 
 impl Binder<'_> {
-    fn sql(&self, statement: &ast::Statement) -> Result<Option<BoundDdl>> {
+    fn bind_standard_sql(&self, statement: &ast::Statement) -> Result<Option<BoundDdl>> {
         Ok(Some(match statement {
             ast::Statement::AlterTable(alter) => self.alter_table(alter)?,
             ast::Statement::CreateIndex(create) => self.create_index(create)?,
@@ -267,7 +267,7 @@ impl Binder<'_> {
             }
             ast::Statement::Truncate(truncate) => self.truncate(truncate)?,
             ast::Statement::Comment { object_type, object_name, comment, .. } => {
-                self.comment(*object_type, object_name, comment.clone())?
+                self.bind_comment(*object_type, object_name, comment.clone())?
             }
             ast::Statement::CreateSchema { schema_name, if_not_exists, .. } => {
                 self.create_schema(schema_name, *if_not_exists)?
@@ -286,7 +286,7 @@ impl Binder<'_> {
 }
 
 impl Binder<'_> {
-    fn comment(&self, kind: ast::CommentObject, name: &ObjectName, text: Option<String>) -> Result<BoundDdl> {
+    fn bind_comment(&self, kind: ast::CommentObject, name: &ObjectName, text: Option<String>) -> Result<BoundDdl> {
         let mut name = name.clone();
         let column = match kind {
             ast::CommentObject::Table | ast::CommentObject::View | ast::CommentObject::Sequence => None,
@@ -303,13 +303,13 @@ impl Binder<'_> {
         };
         let relation = relation_name(&name)?;
         let object = self.catalog.names.get(&relation).ok_or_else(|| undefined_table(&relation))?;
-        let (fits, kind_name) = match kind {
+        let (kind_matches, kind_name) = match kind {
             ast::CommentObject::Table => (matches!(object, NamedObject::Table(_)), "table"),
             ast::CommentObject::View => (matches!(object, NamedObject::View(_)), "view"),
             ast::CommentObject::Sequence => (matches!(object, NamedObject::Sequence(_)), "sequence"),
             _ => (true, "relation"),
         };
-        if !fits {
+        if !kind_matches {
             return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{relation}\" is not a {kind_name}")));
         }
         Ok(BoundDdl::single("COMMENT", CatalogCommand::Comment { relation, column, text }))

@@ -40,8 +40,8 @@ pub struct TableOptions {
     pub refresh: Option<Option<u64>>,
     /// `topic`: the name of the Kafka topic.
     pub topic: Option<String>,
-    /// `unknown_fields`: true if unknown fields are ignored.
-    pub unknown_fields: Option<bool>,
+    /// `ignores_unknown_fields`: true if unknown fields are ignored.
+    pub ignores_unknown_fields: Option<bool>,
 }
 
 /// Maximum number of fragments per table.
@@ -51,7 +51,7 @@ pub(super) const MAX_FRAGMENTS: u32 = 1024;
 ///
 /// # Errors
 /// `InvalidParameterValue` or `NotSupported`.
-pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result<TableOptions> {
+pub fn parse_table_options(options: &[(String, String)], tablespace: Option<&String>) -> Result<TableOptions> {
     let mut parsed = TableOptions::default();
     let mut seen = BTreeSet::new();
     for (name, value) in options {
@@ -59,8 +59,8 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
             return Err(invalid(format!("option \"{name}\" specified more than once")));
         }
         match name.as_str() {
-            "fragments" => parsed.fragments = Some(number(name, value, MAX_FRAGMENTS)?),
-            "replicas" => parsed.replicas = Some(number(name, value, 64)?),
+            "fragments" => parsed.fragments = Some(parse_positive_int(name, value, MAX_FRAGMENTS)?),
+            "replicas" => parsed.replicas = Some(parse_positive_int(name, value, 64)?),
             "sites" => parsed.sites = sites(value)?,
             "replication" => {
                 parsed.replication = Some(match value.to_lowercase().as_str() {
@@ -85,15 +85,15 @@ pub fn read(options: &[(String, String)], tablespace: Option<&String>) -> Result
                 });
             }
             "on_replica_down" => parsed.on_replica_down = Some(on_replica_down(value)?),
-            "auto_split" => parsed.auto_split = Some(boolean(name, value)?),
-            "cache_ttl" => parsed.cache_ttl = Some(period(name, value)?),
+            "auto_split" => parsed.auto_split = Some(parse_boolean(name, value)?),
+            "cache_ttl" => parsed.cache_ttl = Some(parse_seconds(name, value)?),
             "colocate_with" => parsed.colocate_with = Some(name_in_option(value)),
             "colocate_on" => parsed.colocate_on = Some(name_in_option(value)),
-            "retention" => parsed.retention = Some(period(name, value)?),
-            "refresh" => parsed.refresh = Some(period(name, value)?),
+            "retention" => parsed.retention = Some(parse_seconds(name, value)?),
+            "refresh" => parsed.refresh = Some(parse_seconds(name, value)?),
             "topic" => parsed.topic = Some(value.clone()),
             "unknown_fields" if value == "ignore" || value == "reject" => {
-                parsed.unknown_fields = Some(value == "ignore")
+                parsed.ignores_unknown_fields = Some(value == "ignore")
             }
             "unknown_fields" => {
                 return Err(invalid(format!("invalid value for option \"{name}\": \"{value}\""))
@@ -142,13 +142,13 @@ pub(super) fn on_replica_down(value: &str) -> Result<OnReplicaDown> {
 }
 
 /// Parses a boolean option.
-pub(super) fn boolean(name: &str, value: &str) -> Result<bool> {
+pub(super) fn parse_boolean(name: &str, value: &str) -> Result<bool> {
     atoll_model::text::parse_bool(value)
         .map_err(|_| invalid(format!("invalid value for boolean option \"{name}\": \"{value}\"")))
 }
 
 /// Parses an interval into seconds. Returns `None` for `none`.
-pub(super) fn period(name: &str, value: &str) -> Result<Option<u64>> {
+pub(super) fn parse_seconds(name: &str, value: &str) -> Result<Option<u64>> {
     if value.eq_ignore_ascii_case("none") {
         return Ok(None);
     }
@@ -164,19 +164,19 @@ pub(super) fn period(name: &str, value: &str) -> Result<Option<u64>> {
 /// Parses a comma-separated list of site names.
 fn sites(value: &str) -> Result<Vec<String>> {
     let names: Vec<String> = value.split(',').map(name_in_option).collect();
-    for (at, name) in names.iter().enumerate() {
+    for (position, name) in names.iter().enumerate() {
         if name.is_empty() {
             return Err(invalid(format!("invalid value for option \"sites\": \"{value}\""))
                 .detail("The value must be a comma-separated list of site names, such as 'a, b'."));
         }
-        if names[..at].contains(name) {
+        if names[..position].contains(name) {
             return Err(invalid(format!("site \"{name}\" specified more than once")));
         }
     }
     Ok(names)
 }
 
-pub(super) fn number(name: &str, value: &str, max: u32) -> Result<u32> {
+pub(super) fn parse_positive_int(name: &str, value: &str, max: u32) -> Result<u32> {
     match value.trim().parse() {
         Ok(n) if (1..=max).contains(&n) => Ok(n),
         _ => Err(invalid(format!("invalid value for option \"{name}\": \"{value}\""))

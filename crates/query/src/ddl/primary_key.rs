@@ -37,11 +37,11 @@ impl Binder<'_> {
         if self.catalog.endpoints.values().any(|e| e.depends_on.contains(&table.id)) {
             return Err(reject("endpoints depend on it"));
         }
-        let child = |t: &Table| {
+        let is_child = |t: &Table| {
             t.foreign_keys.iter().any(|k| k.parent == table.id)
                 || matches!(&t.fragmentation, Fragmentation::Derived { parent, .. } if *parent == table.id)
         };
-        if !table.foreign_keys.is_empty() || self.catalog.tables.values().any(|t| child(t)) {
+        if !table.foreign_keys.is_empty() || self.catalog.tables.values().any(|t| is_child(t)) {
             return Err(reject("it is involved in a foreign key or co-location"));
         }
         if table.fragments.are_salted() {
@@ -59,17 +59,17 @@ impl Binder<'_> {
             table.fragments.iter().all(|f| matches!(f.bounds, FragmentBounds::Hash { .. } | FragmentBounds::All));
         let (fragmentation, fragments) = match &table.fragmentation {
             Fragmentation::None if table.fragments.iter().all(|f| f.replicas.len() > 1) => {
-                (NewFragmentation::Copies, None)
+                (NewFragmentation::Replicated, None)
             }
             Fragmentation::None => (NewFragmentation::Default, Some(1)),
-            Fragmentation::Hash(by) if implicit_hash => {
-                let by = column_names(table, by);
+            Fragmentation::Hash(hash_columns) if implicit_hash => {
+                let hash_columns = column_names(table, hash_columns);
                 let count = u32::try_from(table.fragments.len()).unwrap_or(u32::MAX);
                 // Hashing by the hidden row ID is the default, not an explicit choice.
-                if by.iter().any(|c| c == atoll_model::ROW_ID_COLUMN) {
+                if hash_columns.iter().any(|c| c == atoll_model::ROW_ID_COLUMN) {
                     (NewFragmentation::Default, Some(count))
                 } else {
-                    (NewFragmentation::Hash(by), Some(count))
+                    (NewFragmentation::Hash(hash_columns), Some(count))
                 }
             }
             _ => return Err(reject("its fragments were declared explicitly")),
@@ -77,10 +77,10 @@ impl Binder<'_> {
         let free_name =
             |label| atoll_model::choose_name(&table.name, "", label, |name| self.catalog.names.contains_key(name));
         let temporary = free_name("with_key");
-        let visible: Vec<_> = table.columns.iter().filter(|c| !c.hidden).collect();
+        let visible_columns: Vec<_> = table.columns.iter().filter(|c| !c.hidden).collect();
         let new_table = NewTable {
             name: temporary.clone(),
-            columns: visible
+            columns: visible_columns
                 .iter()
                 .map(|c| NewColumn {
                     name: c.name.clone(),
@@ -104,7 +104,7 @@ impl Binder<'_> {
             group: Default::default(),
             read_balance: table.read_balance,
             on_replica_down: table.on_replica_down,
-            auto_split: table.splitting.auto,
+            auto_split: table.repartitioning.auto,
             cache_ttl: self.catalog.cache_ttls.get(&table.id).copied(),
             adopted: None,
         };
@@ -119,12 +119,12 @@ impl Binder<'_> {
                 .table(table.name.clone()),
             });
         }
-        let list: Vec<String> = visible.iter().map(|c| quoted(&c.name)).collect();
-        let list = list.join(", ");
+        let column_list: Vec<String> = visible_columns.iter().map(|c| quoted(&c.name)).collect();
+        let column_list = column_list.join(", ");
         bound.apply(CatalogCommand::CreateTable(Box::new(new_table)));
-        bound.apply(CatalogCommand::TakeAccess { relation: temporary.clone(), from: table.name.clone() });
+        bound.apply(CatalogCommand::CopyAccess { relation: temporary.clone(), from: table.name.clone() });
         bound.steps.push(DdlStep::Run(format!(
-            "INSERT INTO {} ({list}) SELECT {list} FROM {}",
+            "INSERT INTO {} ({column_list}) SELECT {column_list} FROM {}",
             quoted(&temporary),
             quoted(&table.name)
         )));

@@ -18,7 +18,7 @@ pub(crate) fn create_role(
         let message = format!("role \"{name}\" already exists, skipping");
         return Ok(BoundDdl::skipped("CREATE ROLE", "42710", message));
     }
-    let attributes = change(attributes)?;
+    let attributes = role_change(attributes)?;
     Ok(BoundDdl::single("CREATE ROLE", CatalogCommand::CreateRole { name: name.into(), attributes }))
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn alter_role(name: String, attributes: &RoleAttributes) -> Result<Bo
         return Err(Error::new(ErrorKind::Syntax, "IN ROLE is allowed only in CREATE ROLE")
             .hint("Use GRANT to add role membership."));
     }
-    let attributes = change(attributes)?;
+    let attributes = role_change(attributes)?;
     Ok(BoundDdl::single("ALTER ROLE", CatalogCommand::AlterRole { name, attributes }))
 }
 
@@ -47,7 +47,7 @@ pub(super) fn drop_role(names: &[String], if_exists: bool, catalog: &Catalog) ->
     bound
 }
 
-fn change(attributes: &RoleAttributes) -> Result<RoleChange> {
+fn role_change(attributes: &RoleAttributes) -> Result<RoleChange> {
     let valid_until = attributes.valid_until.as_deref().map(|text| match text {
         "infinity" => Ok(None),
         text => match text::parse(&SqlType::TimestampTz(None), text)? {
@@ -61,12 +61,12 @@ fn change(attributes: &RoleAttributes) -> Result<RoleChange> {
         inherit: attributes.inherit,
         create_role: attributes.create_role,
         create_db: attributes.create_db,
-        password: password(attributes)?,
+        password: password_verifier(attributes)?,
         valid_until: valid_until.transpose()?,
     })
 }
 
-fn password(attributes: &RoleAttributes) -> Result<Option<Option<String>>> {
+fn password_verifier(attributes: &RoleAttributes) -> Result<Option<Option<String>>> {
     let Some(Some(text)) = &attributes.password else { return Ok(attributes.password.clone()) };
     if atoll_ports::scram::Verifier::parse(text).is_some() {
         return Ok(Some(Some(text.clone())));

@@ -64,10 +64,10 @@ impl Binder<'_> {
     pub(super) fn add_identity(&self, identity: &AddIdentity) -> Result<BoundDdl> {
         let AddIdentity { table: name, column, always, sequence, options } = identity;
         let table = self.catalog.table(name).ok_or_else(|| super::undefined_table(name))?;
-        let ty = table.position_of(column).map_or(SqlType::Int8, |at| table.columns[at].ty.clone());
+        let ty = table.position_of(column).map_or(SqlType::Int8, |position| table.columns[position].ty.clone());
         let sequence = match sequence {
             Some(sequence) => define(sequence.clone(), &ty, options)?,
-            None => owned(self.catalog, name, column, &ty, options)?,
+            None => define_owned(self.catalog, name, column, &ty, options)?,
         };
         let change = TableChange::AddIdentity { column: column.clone(), always: *always, sequence };
         Ok(BoundDdl::single("ALTER TABLE", CatalogCommand::AlterTable { table: name.clone(), change }))
@@ -75,7 +75,7 @@ impl Binder<'_> {
 }
 
 /// Defines the sequence of a serial or identity column, using PostgreSQL's default name.
-pub(super) fn owned(
+pub(super) fn define_owned(
     catalog: &Catalog,
     table: &str,
     column: &str,
@@ -87,7 +87,7 @@ pub(super) fn owned(
 }
 
 fn define(name: String, ty: &SqlType, options: &[SequenceOptions]) -> Result<NewSequence> {
-    let (least, greatest) = match ty {
+    let (type_min, type_max) = match ty {
         SqlType::Int2 => (i64::from(i16::MIN), i64::from(i16::MAX)),
         SqlType::Int4 => (i64::from(i32::MIN), i64::from(i32::MAX)),
         SqlType::Int8 => (i64::MIN, i64::MAX),
@@ -97,24 +97,24 @@ fn define(name: String, ty: &SqlType, options: &[SequenceOptions]) -> Result<New
     let (mut start, mut min, mut max, mut cycle) = (None, None, None, false);
     for option in options {
         match option {
-            SequenceOptions::IncrementBy(n, _) => increment = number(n)?,
-            SequenceOptions::MinValue(n) => min = n.as_ref().map(number).transpose()?,
-            SequenceOptions::MaxValue(n) => max = n.as_ref().map(number).transpose()?,
-            SequenceOptions::StartWith(n, _) => start = Some(number(n)?),
+            SequenceOptions::IncrementBy(n, _) => increment = parse_integer(n)?,
+            SequenceOptions::MinValue(n) => min = n.as_ref().map(parse_integer).transpose()?,
+            SequenceOptions::MaxValue(n) => max = n.as_ref().map(parse_integer).transpose()?,
+            SequenceOptions::StartWith(n, _) => start = Some(parse_integer(n)?),
             SequenceOptions::Cache(n) => {
-                if number(n)? < 1 {
+                if parse_integer(n)? < 1 {
                     return Err(invalid("CACHE must be greater than zero"));
                 }
             }
-            SequenceOptions::Cycle(no) => cycle = !*no,
+            SequenceOptions::Cycle(is_no_cycle) => cycle = !*is_no_cycle,
         }
     }
     if increment == 0 {
         return Err(invalid("INCREMENT must not be zero"));
     }
-    let min = min.unwrap_or(if increment > 0 { 1 } else { least });
-    let max = max.unwrap_or(if increment > 0 { greatest } else { -1 });
-    if min < least || max > greatest || min >= max {
+    let min = min.unwrap_or(if increment > 0 { 1 } else { type_min });
+    let max = max.unwrap_or(if increment > 0 { type_max } else { -1 });
+    if min < type_min || max > type_max || min >= max {
         return Err(invalid(format!(
             "MINVALUE ({min}) must be less than MAXVALUE ({max}), and both must be in range for type {ty}"
         )));
@@ -129,7 +129,7 @@ fn define(name: String, ty: &SqlType, options: &[SequenceOptions]) -> Result<New
     Ok(NewSequence { name, start, increment, min, max, cycle })
 }
 
-fn number(expr: &datafusion::sql::sqlparser::ast::Expr) -> Result<i64> {
+fn parse_integer(expr: &datafusion::sql::sqlparser::ast::Expr) -> Result<i64> {
     let text = expr.to_string().replace(' ', "");
     match atoll_model::text::parse(&SqlType::Int8, &text)? {
         Value::Int8(n) => Ok(n),

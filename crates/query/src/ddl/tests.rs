@@ -181,7 +181,7 @@ fn imports_foreign_schema() {
     let column = |name: &str, ty: Option<SqlType>, not_null: bool, default: Option<&str>| SiteColumn {
         name: name.into(),
         ty,
-        declared: "point".into(),
+        declared_type: "point".into(),
         not_null,
         default: default.map(str::to_owned),
         sequence: None,
@@ -204,9 +204,9 @@ fn imports_foreign_schema() {
         table("e", vec![column("t", text(), true, Some("unheard_of(1)"))], Some("t"), &[]),
     ];
     let state = SessionContext::new().state();
-    let import = |catalog: &Catalog, chosen: Chosen| {
+    let import = |catalog: &Catalog, selection: Chosen| {
         let site = catalog.site("pg").expect("the site exists").clone();
-        Binder { catalog, state: &state }.import_schema(&site, "shop", &chosen, &tables)
+        Binder { catalog, state: &state }.import_schema(&site, "shop", &selection, &tables)
     };
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     let error = import(&catalog, Chosen::All).expect_err("some tables cannot be imported");

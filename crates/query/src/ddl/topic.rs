@@ -6,7 +6,7 @@ use crate::pg::parse::{Again, CreateConsumer, CreateTable, PartitionKind, TableK
 use atoll_model::{BrokerTopic, CatalogCommand, Consumer, EVENT_ID, Error, ErrorKind, NewTable, Result, SiteEngine};
 
 /// Binds CREATE TOPIC for a Kafka topic. The topic's table stores no rows, so it has no primary key.
-pub(super) fn at_broker(table: NewTable, broker: BrokerTopic, retention: Option<u64>) -> BoundDdl {
+pub(super) fn create_broker_topic(table: NewTable, broker: BrokerTopic, retention: Option<u64>) -> BoundDdl {
     let table = Box::new(NewTable { primary_key: None, fragments: Some(1), ..table });
     BoundDdl::single("CREATE TOPIC", CatalogCommand::CreateTopic { table, retention, broker: Some(Box::new(broker)) })
 }
@@ -14,20 +14,24 @@ pub(super) fn at_broker(table: NewTable, broker: BrokerTopic, retention: Option<
 impl Binder<'_> {
     /// Returns the Kafka topic definition if the new table is a topic on a Kafka site. Topics on other sites accept the
     /// same options, so that one schema file works with or without Kafka.
-    pub(super) fn broker_of(&self, create: &CreateTable, options: &TableOptions) -> Result<Option<BrokerTopic>> {
+    pub(super) fn broker_topic_definition(
+        &self,
+        create: &CreateTable,
+        options: &TableOptions,
+    ) -> Result<Option<BrokerTopic>> {
         let invalid = |message: String| Err(Error::new(ErrorKind::InvalidParameterValue, message));
         let is_broker = |site| self.catalog.service(site).is_some_and(|site| site.engine == SiteEngine::Kafka);
         let site = match (create.kind, &options.sites[..]) {
             (TableKind::Topic, [site]) if is_broker(site) => site.clone(),
             (TableKind::Topic, _) => return Ok(None),
-            _ if options.topic.is_none() && options.unknown_fields.is_none() => return Ok(None),
+            _ if options.topic.is_none() && options.ignores_unknown_fields.is_none() => return Ok(None),
             _ => return invalid("options \"topic\" and \"unknown_fields\" are valid only for topics".into()),
         };
-        const KNOWN: [&str; 5] = ["fragments", "retention", "sites", "topic", "unknown_fields"];
-        if let Some((other, _)) = create.options.iter().find(|(name, _)| !KNOWN.contains(&name.as_str())) {
+        const VALID_OPTIONS: [&str; 5] = ["fragments", "retention", "sites", "topic", "unknown_fields"];
+        if let Some((other, _)) = create.options.iter().find(|(name, _)| !VALID_OPTIONS.contains(&name.as_str())) {
             return invalid(format!(
                 "option \"{other}\" is not valid for a Kafka topic; valid options are {}",
-                KNOWN.join(", ")
+                VALID_OPTIONS.join(", ")
             ));
         }
         let key = match &create.partition_by {
@@ -43,7 +47,7 @@ impl Binder<'_> {
             ));
         }
         let (partitions, ignores_unknown_fields) =
-            (options.fragments.unwrap_or(1), options.unknown_fields == Some(true));
+            (options.fragments.unwrap_or(1), options.ignores_unknown_fields == Some(true));
         Ok(Some(BrokerTopic { site, name, partitions, key, ignores_unknown_fields }))
     }
 
@@ -55,11 +59,11 @@ impl Binder<'_> {
             return Err(Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized parameter \"{option}\""))
                 .hint("ALTER TOPIC … SET accepts retention and unknown_fields. Use ALTER TABLE for other changes."));
         }
-        let options = options::read(changes, None)?;
+        let options = options::parse_table_options(changes, None)?;
         if let Some(retention) = options.retention {
             bound.apply(CatalogCommand::SetRetention { topic: name.to_owned(), retention });
         }
-        if let Some(ignored) = options.unknown_fields {
+        if let Some(ignored) = options.ignores_unknown_fields {
             bound.apply(CatalogCommand::SetUnknownFields { topic: name.to_owned(), ignored });
         }
         Ok(bound)
@@ -84,36 +88,37 @@ impl Binder<'_> {
     /// Binds CREATE CONSUMER. The caller validates the consumer's statements before applying the result.
     pub(super) fn create_consumer(&self, new: &CreateConsumer) -> Result<BoundDdl> {
         let definition = Box::new(new.definition()?);
-        let depends_on = self.relations_named(definition.statements.iter().map(String::as_str))?;
+        let depends_on = self.referenced_relations(definition.statements.iter().map(String::as_str))?;
         let is_new = self.catalog.consumer(&definition.name).is_none();
-        let (waiting, topic) = (quoted(&definition.waiting()), quoted(&definition.topic));
-        let at_broker = self.catalog.table(&definition.topic).and_then(|topic| self.catalog.broker_topic(topic.id));
+        let (queue_table, topic) = (quoted(&definition.queue_table_name()), quoted(&definition.topic));
+        let broker_topic = self.catalog.table(&definition.topic).and_then(|topic| self.catalog.broker_topic(topic.id));
         let replace = new.replace;
         let mut bound =
             BoundDdl::single("CREATE CONSUMER", CatalogCommand::CreateConsumer { definition, depends_on, replace });
-        if is_new && at_broker.is_none() {
-            bound.steps.push(DdlStep::Run(format!("INSERT INTO {waiting} SELECT {EVENT_ID} FROM {topic}")));
+        if is_new && broker_topic.is_none() {
+            bound.steps.push(DdlStep::Run(format!("INSERT INTO {queue_table} SELECT {EVENT_ID} FROM {topic}")));
         }
         Ok(bound)
     }
 
-    pub(super) fn alter_consumer(&self, name: &str, again: &Again) -> Result<BoundDdl> {
+    pub(super) fn alter_consumer(&self, name: &str, replay: &Again) -> Result<BoundDdl> {
         let consumer = self.consumer(name)?;
         let definition = &consumer.definition;
-        let (waiting, rejected) = (quoted(&definition.waiting()), quoted(&definition.rejected()));
+        let (queue_table, dead_letter_table) =
+            (quoted(&definition.queue_table_name()), quoted(&definition.dead_letter_table_name()));
         // Use one statement, so that events dead-lettered concurrently are not lost.
         let requeue_rejected = format!(
-            "WITH again AS (DELETE FROM {rejected} RETURNING {EVENT_ID}) \
-             INSERT INTO {waiting} SELECT {EVENT_ID} FROM again ON CONFLICT DO NOTHING"
+            "WITH again AS (DELETE FROM {dead_letter_table} RETURNING {EVENT_ID}) \
+             INSERT INTO {queue_table} SELECT {EVENT_ID} FROM again ON CONFLICT DO NOTHING"
         );
         let mut bound = BoundDdl::empty("ALTER CONSUMER");
-        let statements = match (again, self.catalog.broker_topic(consumer.topic)) {
+        let statements = match (replay, self.catalog.broker_topic(consumer.topic)) {
             (Again::Rejected, None) => vec![requeue_rejected],
             (Again::All, None) => {
                 let topic = quoted(&definition.topic);
                 vec![
                     requeue_rejected,
-                    format!("INSERT INTO {waiting} SELECT {EVENT_ID} FROM {topic} ON CONFLICT DO NOTHING"),
+                    format!("INSERT INTO {queue_table} SELECT {EVENT_ID} FROM {topic} ON CONFLICT DO NOTHING"),
                 ]
             }
             (Again::From(_), None) => {
@@ -122,20 +127,24 @@ impl Binder<'_> {
                 return Err(Error::new(ErrorKind::WrongObjectType, message));
             }
             // A record with an empty value can never be decoded, so it is not retried and retains its rejection reason.
-            (Again::Rejected, Some(_)) => vec![format!("UPDATE {rejected} SET retry = true WHERE value <> ''::bytea")],
-            (Again::All, Some(_)) => vec![format!("DELETE FROM {waiting}"), format!("DELETE FROM {rejected}")],
+            (Again::Rejected, Some(_)) => {
+                vec![format!("UPDATE {dead_letter_table} SET retry = true WHERE value <> ''::bytea")]
+            }
+            (Again::All, Some(_)) => {
+                vec![format!("DELETE FROM {queue_table}"), format!("DELETE FROM {dead_letter_table}")]
+            }
             (Again::From(offsets), Some(_)) => {
                 // The check passes if the consumer has not contacted the broker yet, because its partitions are then
                 // unknown.
                 bound.steps.extend(offsets.iter().map(|(partition, _)| DdlStep::Check {
                     locked_tables: vec![],
-                    sql: format!("SELECT 1 FROM {waiting} HAVING max(partition) < {partition}"),
+                    sql: format!("SELECT 1 FROM {queue_table} HAVING max(partition) < {partition}"),
                     error: Error::new(ErrorKind::UndefinedObject, format!("partition {partition} does not exist")),
                 }));
                 // A negative end offset pauses the consumer after its topic was recreated, until SEEK sets a position.
                 let seek = |(partition, offset): &(u64, u64)| {
                     format!(
-                        "INSERT INTO {waiting} VALUES ({partition}, {offset}, 0, now()) ON CONFLICT (partition) \
+                        "INSERT INTO {queue_table} VALUES ({partition}, {offset}, 0, now()) ON CONFLICT (partition) \
                          DO UPDATE SET next_offset = {offset}, end_offset = greatest(end_offset, 0), since = now()"
                     )
                 };

@@ -85,9 +85,9 @@ fn invalid(message: impl Into<String>) -> Error {
 }
 
 /// Returns the types in a statement whose fractional-second precision exceeds the maximum, formatted for the warning.
-pub fn reduced_digits(statement: &Statement) -> Vec<String> {
-    let mut found = vec![];
-    let mut visit = |name: &DataType| found.extend(reduced(name));
+pub fn types_with_excess_precision(statement: &Statement) -> Vec<String> {
+    let mut type_names = vec![];
+    let mut visit = |name: &DataType| type_names.extend(reduced(name));
     match statement {
         Statement::CreateTable(create) => create.columns.iter().for_each(|c| visit(&c.data_type)),
         Statement::Sql(ast) => {
@@ -107,7 +107,7 @@ pub fn reduced_digits(statement: &Statement) -> Vec<String> {
         }
         _ => {}
     }
-    found
+    type_names
 }
 
 fn reduced(name: &DataType) -> Option<String> {
@@ -122,8 +122,8 @@ fn reduced(name: &DataType) -> Option<String> {
     }
 }
 
-/// Returns the integer type underlying `smallserial`, `serial` or `bigserial`.
-pub fn serial(name: &DataType) -> Option<SqlType> {
+/// Returns the integer type underlying `smallserial`, `serial_base_type` or `bigserial`.
+pub fn serial_base_type(name: &DataType) -> Option<SqlType> {
     let DataType::Custom(path, modifiers) = name else { return None };
     if path.0.len() != 1 || !modifiers.is_empty() {
         return None;
@@ -142,7 +142,7 @@ mod tests {
     use crate::pg::parse;
 
     fn reduced(sql: &str) -> Result<Vec<String>> {
-        Ok(parse::parse(sql)?.iter().flat_map(|item| reduced_digits(&item.statement)).collect())
+        Ok(parse::parse(sql)?.iter().flat_map(|item| types_with_excess_precision(&item.statement)).collect())
     }
 
     #[test]

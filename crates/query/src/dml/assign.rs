@@ -31,12 +31,14 @@ pub(crate) fn assign(value: Value, from: &SqlType, column: &Column, zone: &Zone)
 ///
 /// # Errors
 /// See [`convert`].
-pub(crate) fn parameter(value: Value, from: &SqlType, to: &SqlType, zone: &Zone) -> Result<Value> {
+pub(crate) fn convert_parameter(value: Value, from: &SqlType, to: &SqlType, zone: &Zone) -> Result<Value> {
     match (to, from, value) {
-        (SqlType::Array(to), SqlType::Array(from), Value::Array(items)) => {
-            items.into_iter().map(|item| parameter(item, from, to, zone)).collect::<Result<_>>().map(Value::Array)
-        }
-        (SqlType::Array(_), _, Value::Text(given)) => text::parse_parameter(to, &given, zone),
+        (SqlType::Array(to), SqlType::Array(from), Value::Array(items)) => items
+            .into_iter()
+            .map(|item| convert_parameter(item, from, to, zone))
+            .collect::<Result<_>>()
+            .map(Value::Array),
+        (SqlType::Array(_), _, Value::Text(input)) => text::parse_parameter(to, &input, zone),
         (SqlType::Numeric(None), _, value @ (Value::Text(_) | Value::Numeric(..))) => {
             text::parse_parameter(to, &text::to_text(from, &value), zone)
         }
@@ -49,14 +51,14 @@ pub(crate) fn parameter(value: Value, from: &SqlType, to: &SqlType, zone: &Zone)
 /// # Errors
 /// See [`convert`]. Fails if the types are not comparable.
 pub(crate) fn convert_exact(value: &Value, from: &SqlType, to: &SqlType, zone: &Zone) -> Result<Option<Value>> {
-    let read;
+    let unmodified_type;
     let (value, from) = match (value, to) {
         (Value::Text(text), SqlType::Char(_)) => (Value::Text(text.trim_end_matches(' ').to_owned()), from),
         (Value::Text(_), SqlType::Text | SqlType::Varchar(_)) => (value.clone(), from),
         // Parse without the type's modifiers, because the text may be more precise than the type.
         (Value::Text(_), _) => {
-            read = to.of_parameter();
-            (convert(value.clone(), from, &read, zone)?, &read)
+            unmodified_type = to.parameter_type();
+            (convert(value.clone(), from, &unmodified_type, zone)?, &unmodified_type)
         }
         _ => (value.clone(), from),
     };
@@ -140,7 +142,7 @@ pub(crate) fn convert(value: Value, from: &SqlType, to: &SqlType, zone: &Zone) -
         (SqlType::Time(digits), Value::Timestamp(t)) => Value::Time(round_time(t.rem_euclid(MICROS_PER_DAY), *digits)),
         // Text can come from an untyped literal or parameter, so parse it as the target type.
         (_, Value::Text(t)) => match text::parse_in(to, &t, zone)? {
-            Value::Text(t) => convert(Value::Text(t), &SqlType::Text, &unlimited(to), zone)?,
+            Value::Text(t) => convert(Value::Text(t), &SqlType::Text, &without_length_limit(to), zone)?,
             v => v,
         },
         (SqlType::Float4 | SqlType::Float8, v @ Value::Numeric(..)) => text::parse(to, &text::to_text(from, &v))?,
@@ -160,16 +162,16 @@ fn midnight(day: i32) -> Result<i64> {
 }
 
 /// Maps text-valued types to `text`, for values whose limits `text::parse` has already applied.
-fn unlimited(ty: &SqlType) -> SqlType {
+fn without_length_limit(ty: &SqlType) -> SqlType {
     if ty.has_text_values() { SqlType::Text } else { ty.clone() }
 }
 
 fn numeric(n: i128, scale: i8, limits: Option<(u8, i8)>) -> Result<Value> {
     let to = SqlType::Numeric(limits);
-    let (precision, wanted) = limits.unwrap_or((38, UNCONSTRAINED_SCALE));
+    let (precision, target_scale) = limits.unwrap_or((38, UNCONSTRAINED_SCALE));
     if limits.is_none()
-        && scale > wanted
-        && text::rescale(n, scale, wanted).and_then(|r| text::rescale(r, wanted, scale)) != Some(n)
+        && scale > target_scale
+        && text::rescale(n, scale, target_scale).and_then(|r| text::rescale(r, target_scale, scale)) != Some(n)
     {
         return Err(Error::new(
             ErrorKind::NumericOutOfRange,
@@ -177,14 +179,14 @@ fn numeric(n: i128, scale: i8, limits: Option<(u8, i8)>) -> Result<Value> {
         )
         .hint("Declare the column as numeric(precision, scale), or round the value."));
     }
-    let n = text::rescale(n, scale, wanted).ok_or_else(|| out_of_range(&to))?;
+    let n = text::rescale(n, scale, target_scale).ok_or_else(|| out_of_range(&to))?;
     if !text::fits_precision(n, precision) {
         return Err(Error::new(ErrorKind::NumericOutOfRange, "numeric field overflow").detail(format!(
-            "A field with precision {precision}, scale {wanted} must round to an absolute value less than 10^{}.",
-            i16::from(precision) - i16::from(wanted)
+            "A field with precision {precision}, scale {target_scale} must round to an absolute value less than 10^{}.",
+            i16::from(precision) - i16::from(target_scale)
         )));
     }
-    Ok(Value::Numeric(n, wanted))
+    Ok(Value::Numeric(n, target_scale))
 }
 
 fn float_to_integer(f: f64, to: &SqlType) -> Result<Value> {
@@ -245,19 +247,22 @@ mod tests {
     #[test]
     fn rounds_times_to_column_precision() {
         let to = |value: &Value, from: &SqlType, to: &SqlType| convert(value.clone(), from, to).ok();
-        let (plain, whole) = (SqlType::Timestamp(None), SqlType::Timestamp(Some(0)));
+        let (default_precision, whole_seconds) = (SqlType::Timestamp(None), SqlType::Timestamp(Some(0)));
         let value = Value::Timestamp(1_700_000_000_500_000);
-        assert_eq!(to(&value, &plain, &whole), Some(Value::Timestamp(1_700_000_001_000_000)));
-        assert_eq!(to(&value, &plain, &SqlType::TimestampTz(Some(0))), Some(Value::TimestampTz(1_700_000_001_000_000)));
-        assert_eq!(to(&value, &plain, &SqlType::Timestamp(Some(1))), Some(value.clone()));
-        assert_eq!(to(&value, &plain, &plain), Some(value.clone()));
+        assert_eq!(to(&value, &default_precision, &whole_seconds), Some(Value::Timestamp(1_700_000_001_000_000)));
         assert_eq!(
-            to(&Value::Text("1999-12-31 23:59:59.5".into()), &SqlType::Text, &whole),
-            to(&Value::Text("1999-12-31 23:59:59".into()), &SqlType::Text, &plain),
+            to(&value, &default_precision, &SqlType::TimestampTz(Some(0))),
+            Some(Value::TimestampTz(1_700_000_001_000_000))
+        );
+        assert_eq!(to(&value, &default_precision, &SqlType::Timestamp(Some(1))), Some(value.clone()));
+        assert_eq!(to(&value, &default_precision, &default_precision), Some(value.clone()));
+        assert_eq!(
+            to(&Value::Text("1999-12-31 23:59:59.5".into()), &SqlType::Text, &whole_seconds),
+            to(&Value::Text("1999-12-31 23:59:59".into()), &SqlType::Text, &default_precision),
         );
         // The last microsecond of a day rounds up to 24:00:00.
         let last = Value::Timestamp(MICROS_PER_DAY - 1);
-        assert_eq!(to(&last, &plain, &SqlType::Time(Some(3))), Some(Value::Time(MICROS_PER_DAY)));
+        assert_eq!(to(&last, &default_precision, &SqlType::Time(Some(3))), Some(Value::Time(MICROS_PER_DAY)));
         let list = SqlType::Array(Box::new(SqlType::Time(Some(2))));
         assert_eq!(
             to(&Value::Text("{00:00:00.005,NULL}".into()), &SqlType::Text, &list),

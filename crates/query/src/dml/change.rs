@@ -3,7 +3,7 @@
 use super::assign::assign;
 use super::insert::is_default;
 use super::returning::Returning;
-use super::{DmlResult, check_rows, column_position, defaults, quote, reject_generated_always, target};
+use super::{DmlResult, check_rows, column_position, defaults, quote, reject_generated_always, target_table};
 use crate::session::context::{self, StatementContext};
 use crate::session::locking;
 use crate::syntax::fold;
@@ -30,29 +30,30 @@ const MAX_RETRIES: u32 = 100;
 /// Any error from evaluation, locking, constraint checks or writing.
 pub(crate) async fn update(cx: &StatementContext, statement: &Update, with: Option<&With>) -> Result<DmlResult> {
     let catalog = cx.txn.catalog();
-    let (search, returning, assignments) = bind_update(&catalog, statement, with)?;
-    let table = search.table.clone();
-    let mut found = search.run(cx).await?;
+    let (target_query, returning, assignments) = bind_update(&catalog, statement, with)?;
+    let table = target_query.table.clone();
+    let mut target_rows = target_query.run(cx).await?;
 
-    let mut new_rows = Vec::with_capacity(found.rows.len());
+    let mut new_rows = Vec::with_capacity(target_rows.rows.len());
     let width = table.columns.len();
-    for row in &found.rows {
+    for row in &target_rows.rows {
         let mut new = row[..width].to_vec();
-        let mut given = row[width..].iter().zip(&found.types[width..]);
-        for (at, expr) in &assignments {
-            new[*at] = match (expr, expr.as_ref().and_then(|_| given.next())) {
-                (Some(_), Some((value, ty))) => assign(value.clone(), ty, &table.columns[*at], cx.zone())?,
+        let mut new_values = row[width..].iter().zip(&target_rows.types[width..]);
+        for (position, expr) in &assignments {
+            new[*position] = match (expr, expr.as_ref().and_then(|_| new_values.next())) {
+                (Some(_), Some((value, ty))) => assign(value.clone(), ty, &table.columns[*position], cx.zone())?,
                 _ => Value::Null,
             };
         }
         new_rows.push(new);
     }
-    let defaulted: Vec<usize> = assignments.iter().filter(|(_, e)| e.is_none()).map(|(at, _)| *at).collect();
+    let defaulted: Vec<usize> =
+        assignments.iter().filter(|(_, e)| e.is_none()).map(|(position, _)| *position).collect();
     defaults::fill(cx, &table, &mut new_rows, &defaulted).await?;
     super::normalize_rows(&table, &mut new_rows);
     check_rows(cx, &table, &new_rows)?;
-    let extra = found.take_extra(width + search.values.len());
-    let changes = found
+    let returning_values = target_rows.take_returning_values(width + target_query.values.len());
+    let changes = target_rows
         .rows
         .into_iter()
         .zip(&new_rows)
@@ -62,8 +63,9 @@ pub(crate) async fn update(cx: &StatementContext, statement: &Update, with: Opti
         })
         .collect();
     cx.txn.write(&table, changes).await?;
-    let returned = project(cx, &search, returning.as_ref(), &found.schema, &new_rows, &extra)?;
-    Ok(DmlResult { rows: new_rows.len() as u64, returned })
+    let returning_output =
+        project_returning(cx, &target_query, returning.as_ref(), &target_rows.schema, &new_rows, &returning_values)?;
+    Ok(DmlResult { rows: new_rows.len() as u64, returning_output })
 }
 
 /// Runs a DELETE. `with` is the enclosing WITH clause, if any.
@@ -72,13 +74,14 @@ pub(crate) async fn update(cx: &StatementContext, statement: &Update, with: Opti
 /// Any error from evaluation, locking, foreign key checks or writing.
 pub(crate) async fn delete(cx: &StatementContext, statement: &Delete, with: Option<&With>) -> Result<DmlResult> {
     let catalog = cx.txn.catalog();
-    let (search, returning) = bind_delete(&catalog, statement, with)?;
-    let mut found = search.run(cx).await?;
-    let extra = found.take_extra(search.table.columns.len());
-    let rows = found.rows;
-    cx.txn.write(&search.table, rows.iter().cloned().map(RowChange::Delete).collect()).await?;
-    let returned = project(cx, &search, returning.as_ref(), &found.schema, &rows, &extra)?;
-    Ok(DmlResult { rows: rows.len() as u64, returned })
+    let (target_query, returning) = bind_delete(&catalog, statement, with)?;
+    let mut target_rows = target_query.run(cx).await?;
+    let returning_values = target_rows.take_returning_values(target_query.table.columns.len());
+    let rows = target_rows.rows;
+    cx.txn.write(&target_query.table, rows.iter().cloned().map(RowChange::Delete).collect()).await?;
+    let returning_output =
+        project_returning(cx, &target_query, returning.as_ref(), &target_rows.schema, &rows, &returning_values)?;
+    Ok(DmlResult { rows: rows.len() as u64, returning_output })
 }
 
 type Assignments = Vec<(usize, Option<Expr>)>;
@@ -97,17 +100,17 @@ fn bind_update(
         Some(UpdateTableFromKind::BeforeSet(from) | UpdateTableFromKind::AfterSet(from)) => from.as_slice(),
     };
     let assignments = bind_assignments(&table, &statement.assignments)?;
-    let returning = Returning::of(statement.returning.as_deref(), &table, &alias, &names_of(from))?;
-    let search = TargetQuery {
+    let returning = Returning::of(statement.returning.as_deref(), &table, &alias, &from_item_names(from))?;
+    let target_query = TargetQuery {
         with: with.map(ToString::to_string),
         table,
         alias,
-        from: list(from),
+        from: from_items_sql(from),
         selection: statement.selection.clone(),
         values: assignments.iter().filter_map(|(_, e)| e.as_ref().map(|e| e.to_string())).collect(),
-        extra: returning.as_ref().map(Returning::selected).unwrap_or_default(),
+        returning_items: returning.as_ref().map(Returning::selected).unwrap_or_default(),
     };
-    Ok((search, returning, assignments))
+    Ok((target_query, returning, assignments))
 }
 
 fn bind_delete(catalog: &Catalog, statement: &Delete, with: Option<&With>) -> Result<(TargetQuery, Option<Returning>)> {
@@ -123,17 +126,17 @@ fn bind_delete(catalog: &Catalog, statement: &Delete, with: Option<&With>) -> Re
     }
     let (table, alias) = target_of(catalog, from)?;
     let using = statement.using.as_deref().unwrap_or_default();
-    let returning = Returning::of(statement.returning.as_deref(), &table, &alias, &names_of(using))?;
-    let search = TargetQuery {
+    let returning = Returning::of(statement.returning.as_deref(), &table, &alias, &from_item_names(using))?;
+    let target_query = TargetQuery {
         with: with.map(ToString::to_string),
         table,
         alias,
-        from: list(using),
+        from: from_items_sql(using),
         selection: statement.selection.clone(),
         values: vec![],
-        extra: returning.as_ref().map(Returning::selected).unwrap_or_default(),
+        returning_items: returning.as_ref().map(Returning::selected).unwrap_or_default(),
     };
-    Ok((search, returning))
+    Ok((target_query, returning))
 }
 
 /// Returns the SQL that finds the target rows of an UPDATE or DELETE, and the table name. Used by EXPLAIN.
@@ -145,12 +148,12 @@ pub(crate) fn target_query_sql(
     statement: &Ast,
     with: Option<&With>,
 ) -> Result<Option<(String, String)>> {
-    let search = match statement {
+    let target_query = match statement {
         Ast::Update(statement) => bind_update(catalog, statement, with)?.0,
         Ast::Delete(statement) => bind_delete(catalog, statement, with)?.0,
         _ => return Ok(None),
     };
-    Ok(Some((search.sql(), search.table.name.clone())))
+    Ok(Some((target_query.sql(), target_query.table.name.clone())))
 }
 
 /// Returns the RETURNING columns of an UPDATE or DELETE.
@@ -163,47 +166,47 @@ pub(crate) async fn returned_columns(
     statement: &Ast,
     with: Option<&With>,
 ) -> Result<Vec<ResultColumn>> {
-    let (search, returning) = match statement {
+    let (target_query, returning) = match statement {
         Ast::Update(statement) => {
-            let (search, returning, _) = bind_update(catalog, statement, with)?;
-            (search, returning)
+            let (target_query, returning, _) = bind_update(catalog, statement, with)?;
+            (target_query, returning)
         }
         Ast::Delete(statement) => bind_delete(catalog, statement, with)?,
         _ => return Ok(vec![]),
     };
     let Some(returning) = returning else { return Ok(vec![]) };
-    if search.extra.is_empty() {
-        return returning.columns(state, &search.table, None);
+    if target_query.returning_items.is_empty() {
+        return returning.columns(state, &target_query.table, None);
     }
     let sql = format!(
         "{} SELECT {} FROM {} AS {}{}",
-        search.with.as_deref().unwrap_or_default(),
-        search.extra.join(", "),
-        quote(&search.table.name),
-        quote(&search.alias),
-        search.from
+        target_query.with.as_deref().unwrap_or_default(),
+        target_query.returning_items.join(", "),
+        quote(&target_query.table.name),
+        quote(&target_query.alias),
+        target_query.from
     );
     let plan = context::plan(state, crate::session::sql::parse_one(&sql)?).await?;
-    let carried = returning.carried(plan.schema().as_arrow(), 0)?;
-    returning.columns(state, &search.table, Some(&carried))
+    let returning_inputs = returning.carried(plan.schema().as_arrow(), 0)?;
+    returning.columns(state, &target_query.table, Some(&returning_inputs))
 }
 
-type Returned = Option<(Vec<ResultColumn>, Vec<Row>)>;
+type ReturningOutput = Option<(Vec<ResultColumn>, Vec<Row>)>;
 
-fn project(
+fn project_returning(
     cx: &StatementContext,
-    search: &TargetQuery,
+    target_query: &TargetQuery,
     returning: Option<&Returning>,
     schema: &SchemaRef,
     rows: &[Row],
-    extra: &[Vec<Value>],
-) -> Result<Returned> {
+    returning_values: &[Vec<Value>],
+) -> Result<ReturningOutput> {
     let Some(returning) = returning else { return Ok(None) };
-    if search.extra.is_empty() {
-        return returning.project(cx, &search.table, rows, None).map(Some);
+    if target_query.returning_items.is_empty() {
+        return returning.project(cx, &target_query.table, rows, None).map(Some);
     }
-    let carried = returning.carried(schema, search.table.columns.len() + search.values.len())?;
-    returning.project(cx, &search.table, rows, Some((&carried, extra))).map(Some)
+    let returning_inputs = returning.carried(schema, target_query.table.columns.len() + target_query.values.len())?;
+    returning.project(cx, &target_query.table, rows, Some((&returning_inputs, returning_values))).map(Some)
 }
 
 fn target_of(catalog: &Catalog, from: &TableWithJoins) -> Result<(Arc<Table>, String)> {
@@ -216,7 +219,7 @@ fn target_of(catalog: &Catalog, from: &TableWithJoins) -> Result<(Arc<Table>, St
             "target table cannot be a join; use FROM in UPDATE or USING in DELETE",
         ));
     }
-    let table = target(catalog, name)?;
+    let table = target_table(catalog, name)?;
     if catalog.broker_topic(table.id).is_some() {
         let message =
             format!("cannot update or delete events of topic \"{}\" because it is stored at a broker", table.name);
@@ -227,13 +230,13 @@ fn target_of(catalog: &Catalog, from: &TableWithJoins) -> Result<(Arc<Table>, St
 }
 
 /// Returns the names or aliases of the tables in FROM or USING.
-fn names_of(from: &[TableWithJoins]) -> Vec<String> {
+fn from_item_names(from: &[TableWithJoins]) -> Vec<String> {
     let mut factors = vec![];
     from.iter().for_each(|f| locking::collect_from_items(f, &mut factors));
     factors.into_iter().filter_map(locking::alias_of).collect()
 }
 
-fn list(from: &[TableWithJoins]) -> String {
+fn from_items_sql(from: &[TableWithJoins]) -> String {
     from.iter().map(|t| format!(", {t}")).collect()
 }
 
@@ -251,18 +254,18 @@ pub(super) fn bind_assignments(table: &Table, assignments: &[Assignment]) -> Res
         let ident = part
             .as_ident()
             .ok_or_else(|| Error::new(ErrorKind::Syntax, format!("invalid assignment target {name}")))?;
-        let at = column_position(table, ident)?;
-        if bound.iter().any(|(b, _)| *b == at) {
+        let position = column_position(table, ident)?;
+        if bound.iter().any(|(b, _)| *b == position) {
             return Err(Error::new(
                 ErrorKind::Syntax,
-                format!("multiple assignments to same column \"{}\"", table.columns[at].name),
+                format!("multiple assignments to same column \"{}\"", table.columns[position].name),
             ));
         }
         let default = is_default(value);
         if !default {
-            reject_generated_always(&table.columns[at])?;
+            reject_generated_always(&table.columns[position])?;
         }
-        bound.push((at, (!default).then(|| value.clone())));
+        bound.push((position, (!default).then(|| value.clone())));
         Ok(())
     };
     for assignment in assignments {
@@ -277,8 +280,8 @@ pub(super) fn bind_assignments(table: &Table, assignments: &[Assignment]) -> Res
                 return Err(Error::new(ErrorKind::Syntax, "number of columns does not match number of values"));
             }
             (AssignmentTarget::Tuple(names), value) => {
-                for (at, name) in names.iter().enumerate() {
-                    bind(name, &nth(value, at, names.len())?)?;
+                for (position, name) in names.iter().enumerate() {
+                    bind(name, &nth_assigned_value(value, position, names.len())?)?;
                 }
             }
         }
@@ -287,12 +290,12 @@ pub(super) fn bind_assignments(table: &Table, assignments: &[Assignment]) -> Res
 }
 
 /// Extracts the value of the target column at the given index from `(…) = ROW (…)` or `(…) = (SELECT …)`.
-fn nth(value: &Expr, at: usize, count: usize) -> Result<Expr> {
+fn nth_assigned_value(value: &Expr, index: usize, count: usize) -> Result<Expr> {
     let count_mismatch = || Error::new(ErrorKind::Syntax, "number of columns does not match number of values");
     match value {
         Expr::Nested(inner) if count == 1 => Ok(inner.as_ref().clone()),
         Expr::Function(f) if f.name.to_string().eq_ignore_ascii_case("row") => match &f.args {
-            FunctionArguments::List(list) if list.args.len() == count => match &list.args[at] {
+            FunctionArguments::List(list) if list.args.len() == count => match &list.args[index] {
                 FunctionArg::Unnamed(FunctionArgExpr::Expr(e)) => Ok(e.clone()),
                 other => Err(Error::new(ErrorKind::Syntax, format!("invalid ROW element {other}"))),
             },
@@ -300,10 +303,10 @@ fn nth(value: &Expr, at: usize, count: usize) -> Result<Expr> {
         },
         Expr::Subquery(query) => {
             let mut query = query.clone();
-            let numbered =
+            let may_order_by_position =
                 matches!(&query.order_by, Some(order) if order.to_string().contains(|c: char| c.is_ascii_digit()));
             match query.body.as_mut() {
-                SetExpr::Select(select) if select.distinct.is_none() && !numbered => {
+                SetExpr::Select(select) if select.distinct.is_none() && !may_order_by_position => {
                     if select
                         .projection
                         .iter()
@@ -315,7 +318,7 @@ fn nth(value: &Expr, at: usize, count: usize) -> Result<Expr> {
                     if select.projection.len() != count {
                         return Err(count_mismatch());
                     }
-                    select.projection = vec![select.projection.swap_remove(at)];
+                    select.projection = vec![select.projection.swap_remove(index)];
                     Ok(Expr::Subquery(query))
                 }
                 _ => Err(Error::unsupported("assignment of this subquery to several columns is not supported")
@@ -338,7 +341,7 @@ struct TargetQuery {
     selection: Option<Expr>,
     values: Vec<String>,
     /// Extra select-list items that RETURNING needs from other tables.
-    extra: Vec<String>,
+    returning_items: Vec<String>,
 }
 
 /// The result of a [`TargetQuery`]: complete rows of the table, each followed by the new values and the extra RETURNING
@@ -351,7 +354,7 @@ struct TargetRows {
 
 impl TargetRows {
     /// Splits off the values that only RETURNING needs.
-    fn take_extra(&mut self, from: usize) -> Vec<Vec<Value>> {
+    fn take_returning_values(&mut self, from: usize) -> Vec<Vec<Value>> {
         if self.types.len() == from {
             return vec![];
         }
@@ -386,7 +389,7 @@ impl TargetQuery {
         let columns =
             self.table.columns.iter().enumerate().map(|(i, c)| format!("{alias}.{} AS \"o{i}\"", quote(&c.name)));
         let values = self.values.iter().enumerate().map(|(i, v)| format!("{v} AS \"n{i}\""));
-        let items: Vec<String> = columns.chain(values).chain(self.extra.iter().cloned()).collect();
+        let items: Vec<String> = columns.chain(values).chain(self.returning_items.iter().cloned()).collect();
         let selection = self.selection.as_ref().map(|s| format!(" WHERE {s}")).unwrap_or_default();
         let with = self.with.as_ref().map(|w| format!("{w} ")).unwrap_or_default();
         let items = items.join(", ");
@@ -409,17 +412,17 @@ impl TargetQuery {
     async fn lock(&self, cx: &StatementContext, rows: &[Row]) -> Result<bool> {
         let mut keys: BTreeMap<usize, Vec<Vec<Value>>> = BTreeMap::new();
         for row in rows {
-            let at = cx.txn.place(&self.table, &row[..self.table.columns.len()]).await?;
-            keys.entry(at).or_default().push(self.table.key_of(row));
+            let fragment_index = cx.txn.place(&self.table, &row[..self.table.columns.len()]).await?;
+            keys.entry(fragment_index).or_default().push(self.table.key_of(row));
         }
         let mut changed = false;
-        for (at, mut keys) in keys {
+        for (fragment_index, mut keys) in keys {
             // Lock in key order, so that two statements on the same rows do not deadlock.
             keys.sort_by(|a, b| {
                 let mut pairs = a.iter().zip(b);
                 pairs.find_map(|(x, y)| x.compare(y).filter(|o| o.is_ne())).unwrap_or(std::cmp::Ordering::Equal)
             });
-            let fragment = FragmentRef { table: self.table.clone(), at };
+            let fragment = FragmentRef { table: self.table.clone(), position: fragment_index };
             let locked = cx.txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
             changed |= locked.iter().any(|l| l.changed);
         }

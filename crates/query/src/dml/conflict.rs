@@ -16,7 +16,7 @@ use datafusion::sql::sqlparser::ast::{ConflictTarget, OnConflict, OnConflictActi
 use std::sync::Arc;
 
 /// A bound ON CONFLICT clause.
-pub(super) struct Plan {
+pub(super) struct OnConflictPlan {
     /// The arbiter keys: the unique keys that are checked for conflicts. An index ID of `None` means the primary key.
     arbiters: Vec<(Option<IndexId>, Vec<ColumnId>)>,
     action: Action,
@@ -38,12 +38,17 @@ struct Update {
     types: Vec<SqlType>,
 }
 
-impl Plan {
+impl OnConflictPlan {
     /// Binds the clause of an INSERT into `table`.
     ///
     /// # Errors
     /// `InvalidColumnReference` when no unique key matches the target.
-    pub(super) fn bind(cx: &StatementContext, table: &Table, clause: &OnConflict, alias: &str) -> Result<Plan> {
+    pub(super) fn bind(
+        cx: &StatementContext,
+        table: &Table,
+        clause: &OnConflict,
+        alias: &str,
+    ) -> Result<OnConflictPlan> {
         let mut keys: Vec<(Option<IndexId>, &str, Vec<ColumnId>)> = vec![];
         if let Some(name) = &table.primary_key {
             keys.push((None, name, table.key.clone()));
@@ -54,15 +59,15 @@ impl Plan {
         let arbiters: Vec<_> = match &clause.conflict_target {
             None => keys,
             Some(ConflictTarget::Columns(names)) => {
-                let mut wanted = names
+                let mut target_columns = names
                     .iter()
                     .map(|n| column_position(table, n).map(|p| table.columns[p].id))
                     .collect::<Result<Vec<_>>>()?;
-                wanted.sort_unstable();
+                target_columns.sort_unstable();
                 keys.retain(|(_, _, columns)| {
                     let mut columns = columns.clone();
                     columns.sort_unstable();
-                    columns == wanted
+                    columns == target_columns
                 });
                 keys
             }
@@ -95,7 +100,7 @@ impl Plan {
             }
             OnConflictAction::DoUpdate(update) => Action::Update(Update::bind(cx, table, update, alias)?),
         };
-        Ok(Plan { arbiters: arbiters.into_iter().map(|(id, _, columns)| (id, columns)).collect(), action })
+        Ok(OnConflictPlan { arbiters: arbiters.into_iter().map(|(id, _, columns)| (id, columns)).collect(), action })
     }
 
     /// Inserts each row or applies the conflict action. Returns the rows that were inserted or updated.
@@ -106,14 +111,15 @@ impl Plan {
         let mut affected: Vec<Row> = vec![];
         for row in rows {
             check_rows(cx, table, std::slice::from_ref(&row))?;
-            match self.conflicting(cx, table, &row).await? {
+            match self.find_conflicting_row(cx, table, &row).await? {
                 None => {
                     cx.txn.write(table, vec![RowChange::Insert(row.clone())]).await?;
                     affected.push(row);
                 }
                 Some(old) => {
                     if let Action::Update(update) = &self.action {
-                        if !cx.repeats_upserts && affected.iter().any(|a| table.key_of(a) == table.key_of(&old)) {
+                        if !cx.allows_repeated_upserts && affected.iter().any(|a| table.key_of(a) == table.key_of(&old))
+                        {
                             return Err(Error::new(
                                 ErrorKind::Cardinality,
                                 "ON CONFLICT DO UPDATE command cannot affect row a second time",
@@ -136,7 +142,7 @@ impl Plan {
         Ok(affected)
     }
 
-    async fn conflicting(&self, cx: &StatementContext, table: &Arc<Table>, row: &Row) -> Result<Option<Row>> {
+    async fn find_conflicting_row(&self, cx: &StatementContext, table: &Arc<Table>, row: &Row) -> Result<Option<Row>> {
         for (index, columns) in &self.arbiters {
             let values: Vec<Value> =
                 columns.iter().filter_map(|c| table.position(*c)).map(|p| row[p].clone()).collect();
@@ -158,9 +164,10 @@ impl Update {
         update: &datafusion::sql::sqlparser::ast::DoUpdate,
         alias: &str,
     ) -> Result<Update> {
-        let (types, one) = row_types_and_schema(table);
+        let (types, row_schema) = row_types_and_schema(table);
         let old = alias;
-        let (existing, proposed) = (rows::qualified_schema(old, &one)?, rows::qualified_schema("excluded", &one)?);
+        let (existing, proposed) =
+            (rows::qualified_schema(old, &row_schema)?, rows::qualified_schema("excluded", &row_schema)?);
         let df_schema = existing.join(&proposed).map_err(crate::read::map_error)?;
         // An unqualified column refers to the existing row, so qualify it before binding.
         let bind = |expr: &datafusion::sql::sqlparser::ast::Expr| {
@@ -171,13 +178,13 @@ impl Update {
         let mut positions = vec![];
         let mut values = vec![];
         let mut defaulted = vec![];
-        for (at, value) in super::change::bind_assignments(table, &update.assignments)? {
+        for (position, value) in super::change::bind_assignments(table, &update.assignments)? {
             match value {
                 Some(value) => {
-                    positions.push(at);
+                    positions.push(position);
                     values.push(bind(&value)?);
                 }
-                None => defaulted.push(at),
+                None => defaulted.push(position),
             }
         }
         let condition = update.selection.as_ref().map(bind).transpose()?;
@@ -193,20 +200,20 @@ impl Update {
 
     /// Computes the updated row. Returns `None` if the WHERE condition is not true.
     fn apply(&self, table: &Table, old: &Row, excluded: &Row, zone: &Zone) -> Result<Option<Row>> {
-        let both: Vec<Row> = vec![old.iter().chain(excluded).cloned().collect()];
+        let combined_rows: Vec<Row> = vec![old.iter().chain(excluded).cloned().collect()];
         if let Some(condition) = &self.condition {
-            let (_, out) = evaluate(std::slice::from_ref(condition), &self.schema, &self.types, &both)?;
+            let (_, out) = evaluate(std::slice::from_ref(condition), &self.schema, &self.types, &combined_rows)?;
             if out[0][0] != Value::Bool(true) {
                 return Ok(None);
             }
         }
-        let (types, mut out) = evaluate(&self.values, &self.schema, &self.types, &both)?;
+        let (types, mut out) = evaluate(&self.values, &self.schema, &self.types, &combined_rows)?;
         let mut new = old.clone();
-        for at in &self.defaulted {
-            new[*at] = Value::Null;
+        for position in &self.defaulted {
+            new[*position] = Value::Null;
         }
-        for ((at, value), ty) in self.positions.iter().zip(out.remove(0)).zip(&types) {
-            new[*at] = assign(value, ty, &table.columns[*at], zone)?;
+        for ((position, value), ty) in self.positions.iter().zip(out.remove(0)).zip(&types) {
+            new[*position] = assign(value, ty, &table.columns[*position], zone)?;
         }
         Ok(Some(new))
     }

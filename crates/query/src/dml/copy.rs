@@ -19,7 +19,7 @@ pub(crate) struct CopySink {
     cx: StatementContext,
     table: Arc<Table>,
     positions: Vec<usize>,
-    missing: Vec<usize>,
+    omitted_columns: Vec<usize>,
     types: Arc<[SqlType]>,
     rows: u64,
 }
@@ -27,27 +27,27 @@ pub(crate) struct CopySink {
 impl CopySink {
     /// Creates a sink for rows that supply the columns at `positions`.
     pub(crate) fn new(cx: StatementContext, table: Arc<Table>, positions: Vec<usize>) -> Self {
-        let missing = (0..table.columns.len()).filter(|p| !positions.contains(p)).collect();
+        let omitted_columns = (0..table.columns.len()).filter(|p| !positions.contains(p)).collect();
         let types = positions.iter().map(|p| table.columns[*p].ty.clone()).collect();
-        CopySink { cx, table, positions, missing, types, rows: 0 }
+        CopySink { cx, table, positions, omitted_columns, types, rows: 0 }
     }
 
-    async fn write(&mut self, given: Vec<Row>) -> Result<()> {
+    async fn write(&mut self, input_rows: Vec<Row>) -> Result<()> {
         self.cx.check_cancelled()?;
         let rows: Vec<Row> = if self.has_all_columns() {
-            given
+            input_rows
         } else {
-            let mut rows: Vec<Row> = given
+            let mut rows: Vec<Row> = input_rows
                 .into_iter()
                 .map(|values| {
                     let mut row = vec![Value::Null; self.table.columns.len()];
-                    for (value, at) in values.into_iter().zip(&self.positions) {
-                        row[*at] = value;
+                    for (value, position) in values.into_iter().zip(&self.positions) {
+                        row[*position] = value;
                     }
                     row
                 })
                 .collect();
-            defaults::fill(&self.cx, &self.table, &mut rows, &self.missing).await?;
+            defaults::fill(&self.cx, &self.table, &mut rows, &self.omitted_columns).await?;
             rows
         };
         check_rows(&self.cx, &self.table, &rows)?;
@@ -57,7 +57,7 @@ impl CopySink {
 
     /// Returns true if the input has all columns of the table in order, so no defaults are needed.
     fn has_all_columns(&self) -> bool {
-        self.missing.is_empty() && self.positions.iter().enumerate().all(|(i, p)| i == *p)
+        self.omitted_columns.is_empty() && self.positions.iter().enumerate().all(|(i, p)| i == *p)
     }
 }
 
@@ -65,17 +65,17 @@ impl CopySink {
 impl RowSink for CopySink {
     async fn push(&mut self, batch: RecordBatch) -> Result<()> {
         let types = self.types.clone();
-        let mut parts = (0..batch.num_rows()).step_by(WRITE_CHUNK_ROWS).map(|at| {
-            let part = batch.slice(at, WRITE_CHUNK_ROWS.min(batch.num_rows() - at));
+        let mut chunks = (0..batch.num_rows()).step_by(WRITE_CHUNK_ROWS).map(|offset| {
+            let chunk = batch.slice(offset, WRITE_CHUNK_ROWS.min(batch.num_rows() - offset));
             let types = types.clone();
-            tokio::spawn(async move { rows::from_batch(&part, &types) })
+            tokio::spawn(async move { rows::from_batch(&chunk, &types) })
         });
-        let mut next = parts.next();
-        while let Some(given) = next {
-            let given = given.await.map_err(|panic| Error::internal(panic.to_string()))??;
+        let mut next = chunks.next();
+        while let Some(input_rows) = next {
+            let input_rows = input_rows.await.map_err(|panic| Error::internal(panic.to_string()))??;
             // Convert the next chunk while this one is being written.
-            next = parts.next();
-            self.write(given).await?;
+            next = chunks.next();
+            self.write(input_rows).await?;
         }
         Ok(())
     }

@@ -12,19 +12,19 @@ pub(crate) async fn fill(cx: &StatementContext, table: &Table, rows: &mut [Row],
     if rows.is_empty() {
         return Ok(());
     }
-    for &at in missing {
-        let column = &table.columns[at];
+    for &position in missing {
+        let column = &table.columns[position];
         if column.hidden {
             let first = cx.cluster.sequences().row_ids(rows.len() as u32);
             for (row, id) in rows.iter_mut().zip(first..) {
-                row[at] = Value::Int8(id);
+                row[position] = Value::Int8(id);
             }
         } else if let Some(Generated::ByDefault(sequence) | Generated::Always(sequence)) = column.generated {
             let increment = cx.txn.catalog().sequences.get(&sequence).map_or(1, |s| s.increment);
             let mut next = cx.cluster.sequences().next_values(sequence, rows.len() as u32).await?;
             for row in rows.iter_mut() {
-                row[at] = assign(Value::Int8(next), &SqlType::Int8, column, cx.zone())?;
-                cx.note_sequence(sequence, next);
+                row[position] = assign(Value::Int8(next), &SqlType::Int8, column, cx.zone())?;
+                cx.record_sequence_value(sequence, next);
                 next += increment;
             }
         } else if let Some(default) = &column.default {
@@ -32,7 +32,7 @@ pub(crate) async fn fill(cx: &StatementContext, table: &Table, rows: &mut [Row],
             // Text in a stored definition is interpreted in UTC.
             let zone = if types[0] == SqlType::Text { &Zone::UTC } else { cx.zone() };
             for (row, mut value) in rows.iter_mut().zip(values) {
-                row[at] = assign(value.pop().unwrap_or(Value::Null), &types[0], column, zone)?;
+                row[position] = assign(value.pop().unwrap_or(Value::Null), &types[0], column, zone)?;
             }
         }
     }

@@ -2,7 +2,9 @@
 
 use super::assign::assign;
 use super::returning::Returning;
-use super::{DmlResult, check_rows, column_position, conflict, defaults, params, reject_generated_always, target};
+use super::{
+    DmlResult, check_rows, column_position, conflict, defaults, params, reject_generated_always, target_table,
+};
 use crate::pg::SessionAccess;
 use crate::pg::parse::Overriding;
 use crate::session::context::StatementContext;
@@ -30,7 +32,7 @@ pub(crate) async fn insert(cx: &StatementContext, statement: &Insert, with: Opti
     if statement.or.is_some() || statement.ignore || statement.overwrite || statement.replace_into {
         return Err(Error::new(ErrorKind::Syntax, "this form of INSERT is not valid in PostgreSQL"));
     }
-    let table = target(&cx.txn.catalog(), name)?;
+    let table = target_table(&cx.txn.catalog(), name)?;
     cx.txn.lock_table(&table, TableLock::Write).await?;
     let positions: Vec<usize> = if statement.columns.is_empty() {
         (0..table.columns.len()).filter(|p| !table.columns[*p].hidden).collect()
@@ -38,13 +40,15 @@ pub(crate) async fn insert(cx: &StatementContext, statement: &Insert, with: Opti
         named_columns(&table, statement)?
     };
     let overriding = Overriding::of(statement);
-    let mut source = Source::read(cx, &table, &positions, statement, with).await?;
+    let mut source = InsertRows::read(cx, &table, &positions, statement, with).await?;
     if overriding == Some(Overriding::User) {
         source.defaults.override_identities(&table);
     }
     let on_conflict = match &statement.on {
         None => None,
-        Some(OnInsert::OnConflict(on)) => Some(conflict::Plan::bind(cx, &table, on, &target_alias(statement, &table))?),
+        Some(OnInsert::OnConflict(on)) => {
+            Some(conflict::OnConflictPlan::bind(cx, &table, on, &target_alias(statement, &table))?)
+        }
         Some(_) => return Err(Error::new(ErrorKind::Syntax, "ON DUPLICATE KEY is not supported; use ON CONFLICT")),
     };
     let mut rows = source.rows;
@@ -58,8 +62,8 @@ pub(crate) async fn insert(cx: &StatementContext, statement: &Insert, with: Opti
         Some(plan) => plan.run(cx, &table, rows).await?,
     };
     let returning = Returning::of(statement.returning.as_deref(), &table, &target_alias(statement, &table), &[])?;
-    let returned = returning.map(|r| r.project(cx, &table, &affected, None)).transpose()?;
-    Ok(DmlResult { rows: affected.len() as u64, returned })
+    let returning_output = returning.map(|r| r.project(cx, &table, &affected, None)).transpose()?;
+    Ok(DmlResult { rows: affected.len() as u64, returning_output })
 }
 
 /// Returns the name or alias by which ON CONFLICT and RETURNING refer to the table.
@@ -77,7 +81,7 @@ pub(crate) fn returned_columns(
     statement: &Insert,
 ) -> Result<Vec<ResultColumn>> {
     let TableObject::TableName(name) = &statement.table else { return Ok(vec![]) };
-    let table = target(catalog, name)?;
+    let table = target_table(catalog, name)?;
     let returning = Returning::of(statement.returning.as_deref(), &table, &target_alias(statement, &table), &[])?;
     returning.map_or(Ok(vec![]), |r| r.columns(state, &table, None))
 }
@@ -102,14 +106,14 @@ fn named_columns(table: &Table, statement: &Insert) -> Result<Vec<usize>> {
             .last()
             .and_then(|p| p.as_ident())
             .ok_or_else(|| Error::new(ErrorKind::Syntax, format!("\"{name}\" is not a column name")))?;
-        let at = column_position(table, ident)?;
-        if positions.contains(&at) {
+        let position = column_position(table, ident)?;
+        if positions.contains(&position) {
             return Err(Error::new(
                 ErrorKind::DuplicateColumn,
-                format!("column \"{}\" specified more than once", table.columns[at].name),
+                format!("column \"{}\" specified more than once", table.columns[position].name),
             ));
         }
-        positions.push(at);
+        positions.push(position);
     }
     Ok(positions)
 }
@@ -117,85 +121,88 @@ fn named_columns(table: &Table, statement: &Insert) -> Result<Vec<usize>> {
 /// The cells that receive their default value.
 struct Defaults {
     /// Columns that use the default in every row.
-    all: Vec<usize>,
+    columns: Vec<usize>,
     /// Individual `DEFAULT` entries, as (row, column).
-    single: Vec<(usize, usize)>,
+    cells: Vec<(usize, usize)>,
 }
 
 impl Defaults {
     /// Makes identity columns use their sequence and ignore any supplied value.
     fn override_identities(&mut self, table: &Table) {
-        for (at, column) in table.columns.iter().enumerate() {
-            if column.generated.is_some() && !self.all.contains(&at) {
-                self.all.push(at);
-                self.single.retain(|(_, column)| *column != at);
+        for (position, column) in table.columns.iter().enumerate() {
+            if column.generated.is_some() && !self.columns.contains(&position) {
+                self.columns.push(position);
+                self.cells.retain(|(_, column)| *column != position);
             }
         }
     }
 
     async fn fill(&self, cx: &StatementContext, table: &Table, rows: &mut [Row]) -> Result<()> {
-        defaults::fill(cx, table, rows, &self.all).await?;
-        for &(row, column) in &self.single {
+        defaults::fill(cx, table, rows, &self.columns).await?;
+        for &(row, column) in &self.cells {
             defaults::fill(cx, table, std::slice::from_mut(&mut rows[row]), &[column]).await?;
         }
         Ok(())
     }
 }
 
-struct Source {
+struct InsertRows {
     rows: Vec<Row>,
     defaults: Defaults,
 }
 
-impl Source {
+impl InsertRows {
     async fn read(
         cx: &StatementContext,
         table: &Table,
         positions: &[usize],
         statement: &Insert,
         with: Option<&With>,
-    ) -> Result<Source> {
+    ) -> Result<InsertRows> {
         let overriding = Overriding::of(statement);
         let width = table.columns.len();
         let Some(query) = &statement.source else {
             // DEFAULT VALUES
-            let defaults = Defaults { all: (0..width).collect(), single: vec![] };
-            return Ok(Source { rows: vec![vec![Value::Null; width]], defaults });
+            let defaults = Defaults { columns: (0..width).collect(), cells: vec![] };
+            return Ok(InsertRows { rows: vec![vec![Value::Null; width]], defaults });
         };
         let with = super::with::merge_with_clauses(with, query.with.as_ref())?;
-        let plain = query.order_by.is_none() && query.limit_clause.is_none();
-        let (given, source) = match query.body.as_ref() {
-            SetExpr::Values(values) if plain => {
+        let has_no_clauses = query.order_by.is_none() && query.limit_clause.is_none();
+        let (value_count, source) = match query.body.as_ref() {
+            SetExpr::Values(values) if has_no_clauses => {
                 let lists: Vec<&Vec<Expr>> = values.rows.iter().map(|r| &r.content).collect();
-                let given = lists.first().map_or(0, |r| r.len());
-                check_column_count(positions, statement, given)?;
+                let value_count = lists.first().map_or(0, |r| r.len());
+                check_column_count(positions, statement, value_count)?;
                 let with = with.as_ref().map(ToString::to_string).unwrap_or_default();
                 let reject_generated = overriding.is_none();
-                (given, Self::from_values(cx, table, &positions[..given], &lists, reject_generated, &with).await?)
+                (
+                    value_count,
+                    Self::from_values(cx, table, &positions[..value_count], &lists, reject_generated, &with).await?,
+                )
             }
             _ => {
                 let mut query = Query { with, ..query.as_ref().clone() };
                 params::substitute(&mut query, &cx.param_types, &cx.params)?;
                 let (types, values) = cx.rows_of_query(query, false).await?;
                 check_column_count(positions, statement, types.len())?;
-                for at in &positions[..types.len()] {
+                for position in &positions[..types.len()] {
                     if overriding.is_none() {
-                        reject_generated_always(&table.columns[*at])?;
+                        reject_generated_always(&table.columns[*position])?;
                     }
                 }
                 let mut rows = Vec::with_capacity(values.len());
                 for value in values {
                     let mut row = vec![Value::Null; width];
-                    for ((value, ty), at) in value.into_iter().zip(&types).zip(positions) {
-                        row[*at] = assign(value, ty, &table.columns[*at], cx.zone())?;
+                    for ((value, ty), position) in value.into_iter().zip(&types).zip(positions) {
+                        row[*position] = assign(value, ty, &table.columns[*position], cx.zone())?;
                     }
                     rows.push(row);
                 }
                 (types.len(), (rows, vec![]))
             }
         };
-        let all = (0..width).filter(|p| !positions[..given].contains(p)).collect();
-        Ok(Source { rows: source.0, defaults: Defaults { all, single: source.1 } })
+        let default_columns = (0..width).filter(|p| !positions[..value_count].contains(p)).collect();
+        Ok(InsertRows { rows: source.0, defaults: Defaults { columns: default_columns, cells: source.1 } })
     }
 
     /// Builds rows from VALUES lists. Literals, parameters and DEFAULT are used directly, and other expressions are
@@ -210,24 +217,24 @@ impl Source {
     ) -> Result<(Vec<Row>, Vec<(usize, usize)>)> {
         let width = table.columns.len();
         let mut rows = Vec::with_capacity(lists.len());
-        let mut single = vec![];
+        let mut default_cells = vec![];
         for (r, list) in lists.iter().enumerate() {
             if list.len() != positions.len() {
                 return Err(Error::new(ErrorKind::Syntax, "VALUES lists must all be the same length"));
             }
             let mut row = vec![Value::Null; width];
-            for (expr, at) in list.iter().zip(positions) {
-                let column = &table.columns[*at];
+            for (expr, position) in list.iter().zip(positions) {
+                let column = &table.columns[*position];
                 if is_default(expr) {
-                    single.push((r, *at));
+                    default_cells.push((r, *position));
                     continue;
                 }
                 if reject_generated {
                     reject_generated_always(column)?;
                 }
-                let given =
+                let direct_value =
                     cx.parameter(expr)?.or_else(|| params::plain_literal(expr)).or_else(|| evaluate_now(cx, expr));
-                let (ty, value) = match given {
+                let (ty, value) = match direct_value {
                     Some(typed) => typed,
                     None => {
                         let (mut types, mut values) = cx
@@ -238,11 +245,11 @@ impl Source {
                         (types.pop().unwrap_or(SqlType::Text), value)
                     }
                 };
-                row[*at] = assign(value, &ty, column, cx.zone())?;
+                row[*position] = assign(value, &ty, column, cx.zone())?;
             }
             rows.push(row);
         }
-        Ok((rows, single))
+        Ok((rows, default_cells))
     }
 }
 
@@ -271,8 +278,8 @@ const MAX_CHEAP_ROWS: usize = 4;
 /// engine.
 pub(crate) fn is_cheap(statement: &Insert, catalog: &Catalog) -> bool {
     let TableObject::TableName(name) = &statement.table else { return false };
-    let computes = |column: &Column| column.default.as_ref().is_some_and(|default| default.contains('('));
-    if target(catalog, name).map_or(true, |table| table.columns.iter().any(computes)) {
+    let has_computed_default = |column: &Column| column.default.as_ref().is_some_and(|default| default.contains('('));
+    if target_table(catalog, name).map_or(true, |table| table.columns.iter().any(has_computed_default)) {
         return false;
     }
     let Some(query) = &statement.source else { return false };
@@ -280,8 +287,8 @@ pub(crate) fn is_cheap(statement: &Insert, catalog: &Catalog) -> bool {
     let is_simple = |expr: &Expr| {
         params::placeholder(expr).is_some() || params::plain_literal(expr).is_some() || is_default(expr) || is_now(expr)
     };
-    let plain = query.with.is_none() && query.order_by.is_none() && query.limit_clause.is_none();
-    plain
+    let has_no_clauses = query.with.is_none() && query.order_by.is_none() && query.limit_clause.is_none();
+    has_no_clauses
         && statement.on.is_none()
         && statement.returning.is_none()
         && values.rows.len() <= MAX_CHEAP_ROWS
@@ -290,31 +297,31 @@ pub(crate) fn is_cheap(statement: &Insert, catalog: &Catalog) -> bool {
 
 /// Evaluates `now()` and `CURRENT_TIMESTAMP` directly. They are too common to plan each time.
 fn evaluate_now(cx: &StatementContext, expr: &Expr) -> Option<(SqlType, Value)> {
-    is_now(expr).then(|| (SqlType::TimestampTz(None), Value::TimestampTz(cx.access.transaction_start())))
+    is_now(expr).then(|| (SqlType::TimestampTz(None), Value::TimestampTz(cx.session_view.transaction_start())))
 }
 
 fn is_now(expr: &Expr) -> bool {
     let Expr::Function(call) = expr else { return false };
     let [part] = call.name.0.as_slice() else { return false };
     let Some(name) = part.as_ident().filter(|i| i.quote_style.is_none()) else { return false };
-    let bare = match &call.args {
+    let is_now_call = match &call.args {
         FunctionArguments::None => name.value.eq_ignore_ascii_case("current_timestamp"),
         FunctionArguments::List(list) => list.args.is_empty() && name.value.eq_ignore_ascii_case("now"),
         FunctionArguments::Subquery(_) => false,
     };
-    let plain = call.over.is_none() && call.filter.is_none() && call.within_group.is_empty();
-    bare && plain
+    let has_no_clauses = call.over.is_none() && call.filter.is_none() && call.within_group.is_empty();
+    is_now_call && has_no_clauses
 }
 
 pub(super) fn is_default(expr: &Expr) -> bool {
     matches!(expr, Expr::Identifier(i) if i.quote_style.is_none() && i.value.eq_ignore_ascii_case("default"))
 }
 
-fn check_column_count(positions: &[usize], statement: &Insert, given: usize) -> Result<()> {
-    if given > positions.len() {
+fn check_column_count(positions: &[usize], statement: &Insert, value_count: usize) -> Result<()> {
+    if value_count > positions.len() {
         return Err(Error::new(ErrorKind::Syntax, "INSERT has more expressions than target columns"));
     }
-    if given < positions.len() && !statement.columns.is_empty() {
+    if value_count < positions.len() && !statement.columns.is_empty() {
         return Err(Error::new(ErrorKind::Syntax, "INSERT has more target columns than expressions"));
     }
     Ok(())

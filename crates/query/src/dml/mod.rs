@@ -38,7 +38,7 @@ pub(crate) struct DmlResult {
     /// The number of affected rows.
     pub(crate) rows: u64,
     /// The columns and rows of RETURNING.
-    pub(crate) returned: Option<(Vec<ResultColumn>, Vec<Row>)>,
+    pub(crate) returning_output: Option<(Vec<ResultColumn>, Vec<Row>)>,
 }
 
 /// Returns the columns of a statement's RETURNING clause.
@@ -67,7 +67,7 @@ pub(crate) fn is_cheap(statement: &Statement, catalog: &Catalog) -> bool {
 ///
 /// # Errors
 /// `UndefinedTable`, or `WrongObjectType` for a view.
-pub(crate) fn target(catalog: &Catalog, name: &ObjectName) -> Result<Arc<Table>> {
+pub(crate) fn target_table(catalog: &Catalog, name: &ObjectName) -> Result<Arc<Table>> {
     let name = crate::session::names::relation(name)?;
     if catalog.materialized(&name).is_some() {
         return Err(Error::new(ErrorKind::WrongObjectType, format!("cannot change materialized view \"{name}\""))
@@ -129,12 +129,12 @@ pub(crate) fn check_rows(cx: &StatementContext, table: &Table, rows: &[Row]) -> 
             expr.evaluate(&batch).and_then(|v| v.into_array(batch.num_rows())).map_err(crate::read::map_error)?;
         let Some(passed) = array.as_boolean_opt() else { continue };
         // As in the SQL standard, NULL satisfies the constraint.
-        if let Some(bad) = (0..rows.len()).find(|i| passed.is_valid(*i) && !passed.value(*i)) {
+        if let Some(violating_row) = (0..rows.len()).find(|i| passed.is_valid(*i) && !passed.value(*i)) {
             return Err(Error::new(
                 ErrorKind::CheckViolation,
                 format!("new row for relation \"{}\" violates check constraint \"{}\"", table.name, check.name),
             )
-            .detail(failing_row(table, &rows[bad], cx.zone()))
+            .detail(failing_row(table, &rows[violating_row], cx.zone()))
             .constraint(check.name.clone())
             .table(table.name.clone()));
         }
@@ -147,11 +147,11 @@ pub(crate) fn check_rows(cx: &StatementContext, table: &Table, rows: &[Row]) -> 
 /// # Errors
 /// `NotNullViolation`, with PostgreSQL's detail.
 pub(crate) fn check_not_null(table: &Table, rows: &[Row]) -> Result<()> {
-    for (at, column) in table.columns.iter().enumerate() {
+    for (position, column) in table.columns.iter().enumerate() {
         if !column.not_null {
             continue;
         }
-        if let Some(row) = rows.iter().find(|r| r[at].is_null()) {
+        if let Some(row) = rows.iter().find(|r| r[position].is_null()) {
             return Err(Error::new(
                 ErrorKind::NotNullViolation,
                 format!(
@@ -167,14 +167,14 @@ pub(crate) fn check_not_null(table: &Table, rows: &[Row]) -> Result<()> {
 }
 
 fn failing_row(table: &Table, row: &[Value], zone: &Zone) -> String {
-    let shown: Vec<String> = table
+    let value_texts: Vec<String> = table
         .columns
         .iter()
         .zip(row)
         .filter(|(c, _)| !c.hidden)
         .map(|(c, v)| if v.is_null() { "null".into() } else { text::to_text_in(&c.ty, v, zone) })
         .collect();
-    format!("Failing row contains ({}).", shown.join(", "))
+    format!("Failing row contains ({}).", value_texts.join(", "))
 }
 
 /// Returns the SQL types and Arrow schema of all columns of a table.
@@ -207,9 +207,9 @@ pub(crate) fn evaluate(
     }
     let mut out: Vec<Row> = vec![Vec::with_capacity(exprs.len()); rows.len()];
     for (column, ty) in columns.into_iter().zip(&out_types) {
-        let one = rows::schema_of([("c", ty)]);
+        let column_schema = rows::schema_of([("c", ty)]);
         let column = rows::cast_to_sql_type(&column, ty)?;
-        let batch = datafusion::arrow::array::RecordBatch::try_new(one, vec![column])
+        let batch = datafusion::arrow::array::RecordBatch::try_new(column_schema, vec![column])
             .map_err(|e| Error::internal(e.to_string()))?;
         for (row, mut value) in out.iter_mut().zip(rows::from_batch(&batch, std::slice::from_ref(ty))?) {
             row.append(&mut value);

@@ -70,7 +70,7 @@ async fn run_query(cx: &StatementContext, query: &Query) -> Result<(&'static str
             let scope = merge_with_clauses(Some(&resolved), cte.query.with.as_ref())?;
             let (_, changed) = run_one(cx, statement, scope.as_ref()).await?;
             // Without RETURNING, the CTE has no result to reference.
-            if let Some((columns, rows)) = changed.returned {
+            if let Some((columns, rows)) = changed.returning_output {
                 *cte.query = returned_query(&columns, &rows)?;
                 resolved.cte_tables.push(cte);
             }
@@ -81,7 +81,7 @@ async fn run_query(cx: &StatementContext, query: &Query) -> Result<(&'static str
         Some(statement) => run_one(cx, statement, query.with.as_ref()).await,
         None => {
             let (columns, rows) = cx.result_of_query(query).await?;
-            Ok(("SELECT", DmlResult { rows: rows.len() as u64, returned: Some((columns, rows)) }))
+            Ok(("SELECT", DmlResult { rows: rows.len() as u64, returning_output: Some((columns, rows)) }))
         }
     }
 }
@@ -106,8 +106,8 @@ pub(crate) fn merge_with_clauses(outer: Option<&With>, inner: Option<&With>) -> 
         (one, other) => return Ok(one.or(other).cloned()),
     };
     let names: BTreeSet<String> = outer.cte_tables.iter().map(|cte| fold(&cte.alias.name)).collect();
-    let mut joined = outer.clone();
-    joined.recursive |= inner.recursive;
+    let mut merged = outer.clone();
+    merged.recursive |= inner.recursive;
     for cte in &inner.cte_tables {
         let name = fold(&cte.alias.name);
         if names.contains(&name) {
@@ -116,15 +116,15 @@ pub(crate) fn merge_with_clauses(outer: Option<&With>, inner: Option<&With>) -> 
             ))
             .hint("Rename one of the WITH queries."));
         }
-        joined.cte_tables.push(cte.clone());
+        merged.cte_tables.push(cte.clone());
     }
-    Ok(Some(joined))
+    Ok(Some(merged))
 }
 
 /// Rejects a statement in which one part uses a table that another part modifies.
 fn check_independent(catalog: &Catalog, query: &Query) -> Result<()> {
     let ctes: Vec<&Cte> = query.with.iter().flat_map(|w| &w.cte_tables).collect();
-    for (at, cte) in ctes.iter().enumerate() {
+    for (cte_index, cte) in ctes.iter().enumerate() {
         let Some(statement) = dml_body(&cte.query) else {
             if changes_rows(&cte.query) {
                 return Err(Error::unsupported(
@@ -136,16 +136,16 @@ fn check_independent(catalog: &Catalog, query: &Query) -> Result<()> {
         };
         let Some(target) = target_name(statement) else { continue };
         let mut changed = BTreeSet::new();
-        add_changed(catalog, &target, &mut changed);
+        collect_modified_tables(catalog, &target, &mut changed);
         let mut seen = BTreeSet::new();
-        for (_, other) in ctes.iter().enumerate().filter(|(other, _)| *other != at) {
-            add_read(catalog, &other.query, &mut seen);
+        for (_, other) in ctes.iter().enumerate().filter(|(other, _)| *other != cte_index) {
+            collect_referenced_relations(catalog, &other.query, &mut seen);
         }
         let mut main = query.clone();
         main.with = None;
-        add_read(catalog, &main, &mut seen);
-        if let Some(both) = changed.intersection(&seen).next() {
-            let name = catalog.tables.get(both).map_or("", |t| t.name.as_str());
+        collect_referenced_relations(catalog, &main, &mut seen);
+        if let Some(shared_table) = changed.intersection(&seen).next() {
+            let name = catalog.tables.get(shared_table).map_or("", |t| t.name.as_str());
             return Err(Error::unsupported(format!(
                 "cannot modify table \"{name}\" in WITH and use it in another part of the same statement"
             ))
@@ -176,7 +176,7 @@ fn target_name(statement: &Ast) -> Option<ObjectName> {
 
 /// Adds to `changed` a table and the tables that its changes can cascade to: foreign key children and co-located
 /// tables.
-fn add_changed(catalog: &Catalog, name: &ObjectName, changed: &mut BTreeSet<RelationId>) {
+fn collect_modified_tables(catalog: &Catalog, name: &ObjectName, changed: &mut BTreeSet<RelationId>) {
     let Some(table) = crate::session::names::relation(name).ok().and_then(|n| catalog.table(&n)) else { return };
     let mut todo = vec![table.id];
     while let Some(id) = todo.pop() {
@@ -184,12 +184,12 @@ fn add_changed(catalog: &Catalog, name: &ObjectName, changed: &mut BTreeSet<Rela
             continue;
         }
         for child in catalog.tables.values() {
-            let follows = matches!(child.fragmentation, Fragmentation::Derived { parent, .. } if parent == id)
+            let cascades = matches!(child.fragmentation, Fragmentation::Derived { parent, .. } if parent == id)
                 || child.foreign_keys.iter().any(|k| {
                     k.parent == id
                         && (k.on_delete != ReferentialAction::NoAction || k.on_update != ReferentialAction::NoAction)
                 });
-            if follows {
+            if cascades {
                 todo.push(child.id);
             }
         }
@@ -197,7 +197,7 @@ fn add_changed(catalog: &Catalog, name: &ObjectName, changed: &mut BTreeSet<Rela
 }
 
 /// Adds to `seen` all relations that a query references, including through views.
-fn add_read(catalog: &Catalog, query: &Query, seen: &mut BTreeSet<RelationId>) {
+fn collect_referenced_relations(catalog: &Catalog, query: &Query, seen: &mut BTreeSet<RelationId>) {
     let mut todo = vec![];
     let mut add = |name: &ObjectName| {
         if let Ok(name) = crate::session::names::relation(name)

@@ -29,9 +29,9 @@ pub(super) struct Batch<'c> {
 }
 
 /// A queue of pending events. Its changes take effect when the session commits.
-pub(super) trait Source<E>: Send + Sync {
+pub(super) trait EventQueue<E>: Send + Sync {
     /// Dequeues `events` and returns their rows.
-    fn take(
+    fn dequeue(
         &self,
         batch: &Batch<'_>,
         session: &mut SqlSession,
@@ -39,7 +39,7 @@ pub(super) trait Source<E>: Send + Sync {
     ) -> impl Future<Output = Result<Events>> + Send;
 
     /// Dead-letters an event.
-    fn reject(
+    fn dead_letter(
         &self,
         batch: &Batch<'_>,
         session: &mut SqlSession,
@@ -49,14 +49,14 @@ pub(super) trait Source<E>: Send + Sync {
 
     /// Called after a transaction has committed. Returns the number of events that had no row and were dead-lettered
     /// while being dequeued.
-    fn committed(&mut self, _events: &[E]) -> usize {
+    fn on_commit(&mut self, _events: &[E]) -> usize {
         0
     }
 }
 
 impl Batch<'_> {
     /// Processes events in order. A failing batch is bisected, so that one bad event does not block the others.
-    pub(super) async fn process<E: Sync>(&self, source: &mut impl Source<E>, events: &[E]) -> Result<()> {
+    pub(super) async fn process<E: Sync>(&self, queue: &mut impl EventQueue<E>, events: &[E]) -> Result<()> {
         if events.is_empty() {
             return Ok(());
         }
@@ -66,33 +66,33 @@ impl Batch<'_> {
             Some(plan) if plan.may_split() => MAX_SPLIT_EVENTS,
             Some(_) => events.len(),
         };
-        let mut parts: Vec<&[E]> = events.chunks(per_transaction).rev().collect();
-        while let Some(part) = parts.pop() {
+        let mut chunks: Vec<&[E]> = events.chunks(per_transaction).rev().collect();
+        while let Some(chunk) = chunks.pop() {
             let mut session = self.session()?;
-            let done = self.run_statements(&mut session, source, plan.as_ref(), part).await;
-            let failed = match (finish_transaction(session, done).await, part) {
+            let result = self.run_statements(&mut session, queue, plan.as_ref(), chunk).await;
+            let dead_lettered = match (finish_transaction(session, result).await, chunk) {
                 (Ok(()), _) => 0,
                 (Err(error), [event]) if is_event_error(&error) => {
                     let mut session = self.session()?;
-                    let done = source.reject(self, &mut session, event, &error).await;
-                    finish_transaction(session, done).await.map(|()| 1)?
+                    let result = queue.dead_letter(self, &mut session, event, &error).await;
+                    finish_transaction(session, result).await.map(|()| 1)?
                 }
                 (Err(error), [_, _, ..]) if is_event_error(&error) || is_batch_too_large(&error) => {
-                    let (first, second) = part.split_at(part.len() / 2);
-                    parts.extend([second, first]);
+                    let (first, second) = chunk.split_at(chunk.len() / 2);
+                    chunks.extend([second, first]);
                     continue;
                 }
                 // The planner may reject the batched form of a statement even though it accepts the per-event form.
                 (Err(error), [_, _, ..]) if plan.is_some() && is_planning_error(&error) => {
                     tracing::debug!(consumer = self.consumer.definition.name, %error, "falling back to running statements once per event");
                     plan = None;
-                    parts.push(part);
-                    parts = parts.into_iter().flat_map(unbatched_parts).collect();
+                    chunks.push(chunk);
+                    chunks = chunks.into_iter().flat_map(unbatched_chunks).collect();
                     continue;
                 }
                 (Err(error), _) => return Err(error),
             };
-            self.record_metrics(part.len(), source.committed(part).max(failed));
+            self.record_metrics(chunk.len(), queue.on_commit(chunk).max(dead_lettered));
         }
         Ok(())
     }
@@ -100,11 +100,11 @@ impl Batch<'_> {
     async fn run_statements<E>(
         &self,
         session: &mut SqlSession,
-        source: &impl Source<E>,
+        queue: &impl EventQueue<E>,
         plan: Option<&BatchPlan>,
         events: &[E],
     ) -> Result<()> {
-        let events = source.take(self, session, events).await?;
+        let events = queue.dequeue(self, session, events).await?;
         session.check_plan(self.catalog, self.consumer, plan)?;
         session.process_events(&self.consumer.definition, plan, &events).await?;
         // Check again, because concurrent DDL can commit until the statements have locked their tables.
@@ -113,34 +113,34 @@ impl Batch<'_> {
 
     fn record_metrics(&self, events: usize, rejected: usize) {
         let definition = &self.consumer.definition;
-        self.engine.jobs.record_success(self.consumer.waiting);
+        self.engine.jobs.record_success(self.consumer.queue_table);
         self.engine.jobs.consumers.update(self.consumer, |metrics| {
-            metrics.done += (events - rejected) as u64;
-            metrics.rejected += rejected as u64;
+            metrics.processed += (events - rejected) as u64;
+            metrics.dead_lettered += rejected as u64;
         });
         if rejected > 0 {
             tracing::warn!(
                 consumer = definition.name,
                 rejected,
-                reasons = definition.rejected(),
+                reasons = definition.dead_letter_table_name(),
                 "events were dead-lettered"
             );
         }
     }
 
     /// Updates the backlog metrics. `since` is the time of the oldest pending event.
-    pub(super) fn record_backlog(&self, waiting: u64, since: Option<i64>) {
+    pub(super) fn record_backlog(&self, pending_count: u64, since: Option<i64>) {
         let lag = since.map_or(0.0, clock::seconds_since);
-        self.engine.tallies.history.record_lag(lag);
+        self.engine.statement_stats.history.record_lag(lag);
         self.engine.jobs.consumers.update(self.consumer, |metrics| {
-            metrics.waiting = Some(waiting);
+            metrics.pending = Some(pending_count);
             metrics.lag_seconds = Some(lag);
         });
     }
 
     /// Opens a session with the privileges of the consumer's owner.
     pub(super) fn session(&self) -> Result<Box<SqlSession>> {
-        let owner = self.catalog.owner_of(self.consumer.waiting);
+        let owner = self.catalog.owner_of(self.consumer.queue_table);
         self.engine.internal_session(owner, self.consumer.id, &format!("consumer {}", self.consumer.definition.name))
     }
 }
@@ -152,7 +152,7 @@ fn is_event_error(error: &Error) -> bool {
 }
 
 /// Splits events into chunks, in reverse order, for transactions that run the statements once per event.
-fn unbatched_parts<E>(events: &[E]) -> Vec<&[E]> {
+fn unbatched_chunks<E>(events: &[E]) -> Vec<&[E]> {
     events.chunks(MAX_UNBATCHED_EVENTS).rev().collect()
 }
 
@@ -175,16 +175,16 @@ pub(super) fn dead_letter_reason(error: &Error) -> [Value; 2] {
 
 /// The result of a statement.
 #[derive(Default)]
-pub(super) struct Outcome {
+pub(super) struct StatementOutput {
     pub(super) rows: Vec<Row>,
     /// The number of affected rows.
     pub(super) count: u64,
 }
 
 /// Commits the session's transaction, or rolls it back if the given result is an error.
-pub(super) async fn finish_transaction<T>(mut session: Box<SqlSession>, done: Result<T>) -> Result<T> {
-    let ended = session.sync(done.is_err()).await;
-    done.and_then(|value| ended.map(|()| value))
+pub(super) async fn finish_transaction<T>(mut session: Box<SqlSession>, result: Result<T>) -> Result<T> {
+    let end_result = session.sync(result.is_err()).await;
+    result.and_then(|value| end_result.map(|()| value))
 }
 
 /// Runs a statement to completion.
@@ -192,17 +192,17 @@ pub(super) async fn run(
     session: &mut dyn Session,
     statement: Parsed,
     parameters: &[(SqlType, Value)],
-) -> Result<Outcome> {
+) -> Result<StatementOutput> {
     let types: Vec<_> = parameters.iter().map(|(ty, _)| Some(ty.clone())).collect();
     let values = parameters.iter().map(|(_, value)| value.clone()).collect();
     let prepared = session.prepare(statement, &types).await?;
     match session.execute(&prepared, values).await? {
-        Execution::Done { rows, .. } => Ok(Outcome { rows: vec![], count: rows.unwrap_or_default() }),
-        Execution::Rows { rows, .. } => Ok(Outcome { count: rows.len() as u64, rows }),
+        Execution::Done { rows, .. } => Ok(StatementOutput { rows: vec![], count: rows.unwrap_or_default() }),
+        Execution::Rows { rows, .. } => Ok(StatementOutput { count: rows.len() as u64, rows }),
         Execution::Batches { schema, stream, .. } => {
             let types = types_of(&schema)?;
             let batches: Vec<_> = stream.try_collect().await?;
-            let mut outcome = Outcome::default();
+            let mut outcome = StatementOutput::default();
             for batch in &batches {
                 outcome.rows.extend(rows::from_batch(batch, &types)?);
             }

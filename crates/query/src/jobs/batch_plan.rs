@@ -35,10 +35,10 @@ pub(crate) type ScalarFunctions = HashMap<String, Arc<ScalarUDF>>;
 const AGGREGATES: [&str; 7] = ["avg", "bool_and", "bool_or", "count", "max", "min", "sum"];
 
 /// Volatile functions whose results do not depend on the order of the calls.
-const RANDOM: [&str; 2] = ["gen_random_uuid", "random"];
+const RANDOM_FUNCTIONS: [&str; 2] = ["gen_random_uuid", "random"];
 
 /// Volatile functions that a column default may also call, because defaults are evaluated in event order.
-const CLOCKS: [&str; 2] = ["clock_timestamp", "uuidv7"];
+const CLOCK_FUNCTIONS: [&str; 2] = ["clock_timestamp", "uuidv7"];
 
 /// A plan for running a consumer's statements once for many events.
 #[derive(Debug, PartialEq)]
@@ -47,13 +47,13 @@ pub(crate) struct BatchPlan {
     pub(crate) statements: Vec<Ast>,
     /// The position of `event_id` in an event, if a statement groups or sorts by it.
     event_id: Option<usize>,
-    references: Vec<Reference>,
+    references: Vec<ForeignKeyColumns>,
 }
 
 /// A foreign key between tables that the consumer writes. The fields are the positions of the event columns that supply
 /// the referencing value and the referenced value.
 #[derive(Debug, PartialEq)]
-struct Reference {
+struct ForeignKeyColumns {
     child: usize,
     parent: usize,
 }
@@ -66,7 +66,8 @@ impl BatchPlan {
             consumer.definition.statements.iter().map(|text| analyzer.statement(text)).collect::<Option<_>>()?;
         let writers: HashMap<RelationId, &BatchInsert<'_>> =
             inserts.iter().map(|insert| (insert.target.id, insert)).collect();
-        let reads_own_writes = inserts.iter().flat_map(|insert| &insert.joined).any(|id| writers.contains_key(id));
+        let reads_own_writes =
+            inserts.iter().flat_map(|insert| &insert.joined_tables).any(|id| writers.contains_key(id));
         if writers.len() < inserts.len() || reads_own_writes {
             return None;
         }
@@ -76,7 +77,10 @@ impl BatchPlan {
                 let Some(parent) = writers.get(&key.parent) else { continue };
                 // Keys that differ in any column do not match, so it is enough to compare one column.
                 references.push(key.columns.iter().zip(&key.parent_columns).find_map(|(from, to)| {
-                    Some(Reference { child: *child.copied.get(from)?, parent: *parent.copied.get(to)? })
+                    Some(ForeignKeyColumns {
+                        child: *child.copied_columns.get(from)?,
+                        parent: *parent.copied_columns.get(to)?,
+                    })
                 })?);
             }
         }
@@ -107,14 +111,16 @@ impl BatchPlan {
     /// Returns the length of the first batch, which is at least 1 unless `events` is empty.
     fn first_batch_len(&self, events: &[Row]) -> usize {
         let mut referenced: Vec<HashSet<String>> = vec![HashSet::new(); self.references.len()];
-        for (at, event) in events.iter().enumerate() {
+        for (position, event) in events.iter().enumerate() {
             // Kafka records can have arbitrary event IDs, including duplicates.
-            if at > 0 && self.event_id.is_some_and(|id| key_text(&event[id]) <= key_text(&events[at - 1][id])) {
-                return at;
+            if position > 0
+                && self.event_id.is_some_and(|id| key_text(&event[id]) <= key_text(&events[position - 1][id]))
+            {
+                return position;
             }
             for (reference, keys) in self.references.iter().zip(&mut referenced) {
                 if key_text(&event[reference.parent]).is_some_and(|key| keys.contains(&key)) {
-                    return at;
+                    return position;
                 }
                 keys.extend(key_text(&event[reference.child]));
             }
@@ -140,9 +146,9 @@ struct BatchInsert<'c> {
     ast: Ast,
     target: &'c Table,
     /// The tables that the statement reads in addition to the topic.
-    joined: Vec<RelationId>,
+    joined_tables: Vec<RelationId>,
     /// Target columns that receive an event column unchanged, with that column's position in the event.
-    copied: HashMap<ColumnId, usize>,
+    copied_columns: HashMap<ColumnId, usize>,
     /// True if the statement requires strictly ascending event IDs.
     is_sorted: bool,
 }
@@ -162,24 +168,25 @@ impl<'c> Analyzer<'c> {
         let select = plain_select(&insert)?;
         let [from] = select.from.as_slice() else { return None };
         let (source, alias) = self.relation(&from.relation)?;
-        let joined: Vec<RelationId> = from.joins.iter().map(|join| self.joined(join)).collect::<Option<_>>()?;
+        let joined_tables: Vec<RelationId> =
+            from.joins.iter().map(|join| self.joined_table(join)).collect::<Option<_>>()?;
         if source.id != self.topic.id
             || target.leaderless().is_some()
             || !target.columns.iter().all(|column| self.allows_default(column))
-            || calls(&insert, |name| !AGGREGATES.contains(&name) && !self.is_row_wise(name))
-            || !allows_conflict_clause(&insert, target, joined.is_empty())
+            || calls_function(&insert, |name| !AGGREGATES.contains(&name) && !self.is_row_wise(name))
+            || !allows_conflict_clause(&insert, target, joined_tables.is_empty())
         {
             return None;
         }
-        let is_aggregated = select.having.is_some() || calls(&insert, |name| AGGREGATES.contains(&name));
-        let keeps_every_event = joined.is_empty() && select.selection.is_none();
-        let copied = self.copied_columns(&insert, select, target, &alias);
+        let is_aggregated = select.having.is_some() || calls_function(&insert, |name| AGGREGATES.contains(&name));
+        let keeps_every_event = joined_tables.is_empty() && select.selection.is_none();
+        let copied_columns = self.copied_columns(&insert, select, target, &alias);
 
         let query = insert.source.as_deref_mut()?;
         let SetExpr::Select(select) = query.body.as_mut() else { return None };
         // Without a join an event yields at most one row, so DISTINCT and ORDER BY have no effect on it.
         let (distinct, order_by) = (select.distinct.take(), query.order_by.take());
-        if !joined.is_empty() && (distinct.is_some() || order_by.is_some()) {
+        if !joined_tables.is_empty() && (distinct.is_some() || order_by.is_some()) {
             return None;
         }
         // Group by an expression rather than the bare column. The column is the topic's primary key, so the rewriter
@@ -188,19 +195,19 @@ impl<'c> Analyzer<'c> {
         let GroupByExpr::Expressions(keys, modifiers) = &mut select.group_by else { return None };
         let is_grouped = is_aggregated || !keys.is_empty();
         // Grouping sets, and aggregates without GROUP BY, yield a row even for an event that is filtered out.
-        let has_sets = !modifiers.is_empty() || keys.iter().any(is_grouping_set);
-        if has_sets || (is_aggregated && keys.is_empty() && !keeps_every_event) {
+        let has_grouping_sets = !modifiers.is_empty() || keys.iter().any(is_grouping_set);
+        if has_grouping_sets || (is_aggregated && keys.is_empty() && !keeps_every_event) {
             return None;
         }
         if is_grouped {
             keys.push(event_id.clone());
         }
-        let is_sorted = is_grouped || !joined.is_empty();
+        let is_sorted = is_grouped || !joined_tables.is_empty();
         if is_sorted {
             let key = OrderByExpr { expr: event_id, options: OrderByOptions::default(), with_fill: None };
             query.order_by = Some(OrderBy { kind: OrderByKind::Expressions(vec![key]), interpolate: None });
         }
-        Some(BatchInsert { ast: Ast::Insert(insert), target, joined, copied, is_sorted })
+        Some(BatchInsert { ast: Ast::Insert(insert), target, joined_tables, copied_columns, is_sorted })
     }
 
     /// Resolves a user table. Views and system tables are excluded, because they can expose the consumer's own writes.
@@ -220,20 +227,20 @@ impl<'c> Analyzer<'c> {
     }
 
     /// Returns the joined table, if every row of the join belongs to exactly one event.
-    fn joined(&self, join: &Join) -> Option<RelationId> {
+    fn joined_table(&self, join: &Join) -> Option<RelationId> {
         let (table, _) = self.relation(&join.relation)?;
-        let follows_events = matches!(
+        let is_inner_or_left = matches!(
             join.join_operator,
             JoinOperator::Join(_) | JoinOperator::Inner(_) | JoinOperator::Left(_) | JoinOperator::LeftOuter(_)
         );
-        (follows_events && table.id != self.topic.id).then_some(table.id)
+        (is_inner_or_left && table.id != self.topic.id).then_some(table.id)
     }
 
     /// True if the function returns one value per row and has no side effects.
     fn is_row_wise(&self, name: &str) -> bool {
         let is_volatile = |function: &Arc<ScalarUDF>| function.signature().volatility == Volatility::Volatile;
         // The planner registers generate_series as a scalar function, but in a SELECT list it returns rows.
-        RANDOM.contains(&name)
+        RANDOM_FUNCTIONS.contains(&name)
             || (name != "generate_series" && self.functions.get(name).is_some_and(|f| !is_volatile(f)))
     }
 
@@ -241,8 +248,9 @@ impl<'c> Analyzer<'c> {
     /// default can share one with other columns.
     fn allows_default(&self, column: &Column) -> bool {
         let Some(default) = column.default.as_deref().filter(|_| column.generated.is_none()) else { return true };
-        parse::parse_expression(default)
-            .is_ok_and(|expr| !calls(&expr, |name| !CLOCKS.contains(&name) && !self.is_row_wise(name)))
+        parse::parse_expression(default).is_ok_and(|expr| {
+            !calls_function(&expr, |name| !CLOCK_FUNCTIONS.contains(&name) && !self.is_row_wise(name))
+        })
     }
 
     fn copied_columns(
@@ -269,10 +277,10 @@ impl<'c> Analyzer<'c> {
                 _ => continue,
             };
             if let Some(column) = column.filter(|column| column.generated.is_none() && has_key_text(&column.ty))
-                && let Some(at) =
+                && let Some(position) =
                     visible_columns(self.topic).position(|field| field.name == name && field.ty == column.ty)
             {
-                copied.insert(column.id, at);
+                copied.insert(column.id, position);
             }
         }
         copied
@@ -333,7 +341,7 @@ fn column_named<'t>(table: &'t Table, name: &ObjectName) -> Option<&'t Column> {
 }
 
 /// True if the tree calls a function whose name satisfies the predicate.
-fn calls(tree: &impl Visit, predicate: impl Fn(&str) -> bool) -> bool {
+fn calls_function(tree: &impl Visit, predicate: impl Fn(&str) -> bool) -> bool {
     syntax::any_expression(tree, |expr| {
         let Expr::Function(call) = expr else { return false };
         predicate(&call.name.0.last().and_then(|part| part.as_ident()).map(fold).unwrap_or_default())
@@ -349,9 +357,12 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_ends_before_a_parent_that_was_already_referenced() {
-        let plan =
-            BatchPlan { statements: vec![], event_id: None, references: vec![Reference { parent: 0, child: 1 }] };
+    fn batch_ends_before_parent_that_was_already_referenced() {
+        let plan = BatchPlan {
+            statements: vec![],
+            event_id: None,
+            references: vec![ForeignKeyColumns { parent: 0, child: 1 }],
+        };
         let event = |id: i32, parent: Option<i64>| vec![Value::Int4(id), parent.map_or(Value::Null, Value::Int8)];
         let events = [event(1, None), event(2, Some(1)), event(3, Some(5)), event(4, Some(4)), event(5, None)];
         assert_eq!(batch_sizes(&plan, &events), [4, 1]);
@@ -359,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sorted_batch_has_strictly_ascending_ids() {
+    fn sorted_batch_has_strictly_ascending_ids() {
         let plan = BatchPlan { statements: vec![], event_id: Some(0), references: vec![] };
         let events = ["a", "c", "b", "b", "d"].map(|id| vec![Value::Text(id.to_owned())]);
         assert_eq!(batch_sizes(&plan, &events), [2, 1, 2]);

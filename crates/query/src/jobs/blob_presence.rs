@@ -25,14 +25,14 @@ const RELOCATION_DELAY: i64 = 3 * HOUR;
 /// Writes this server's marker to the object store, and returns true if the server may remove blobs. `now` is in
 /// microseconds since the Unix epoch.
 pub(super) async fn may_sweep(store: &dyn ObjectStore, directory: DataDirectory, now: i64) -> Result<bool> {
-    let own = format!("{PREFIX}{:016x}-", directory.id);
-    let name = format!("{own}{now}");
+    let own_prefix = format!("{PREFIX}{:016x}-", directory.id);
+    let name = format!("{own_prefix}{now}");
     store.write(&name, stream::empty().boxed()).await?;
-    let is_earlier = |entry: &ObjectEntry| std::future::ready(is_announcement(&entry.name) && entry.name != name);
-    let earlier: Vec<ObjectEntry> = store.list().try_filter(is_earlier).try_collect().await?;
+    let is_earlier = |entry: &ObjectEntry| std::future::ready(is_marker(&entry.name) && entry.name != name);
+    let earlier_markers: Vec<ObjectEntry> = store.list().try_filter(is_earlier).try_collect().await?;
     let mut is_shared = false;
-    for entry in earlier {
-        if entry.name.starts_with(&own) || entry.written < now - PRESENCE_TTL {
+    for entry in earlier_markers {
+        if entry.name.starts_with(&own_prefix) || entry.written_at < now - PRESENCE_TTL {
             store.remove(&entry.name).await?;
         } else {
             is_shared = true;
@@ -41,10 +41,10 @@ pub(super) async fn may_sweep(store: &dyn ObjectStore, directory: DataDirectory,
     if is_shared {
         tracing::info!("not removing unused blobs: another server has used the object store within the last day");
     }
-    Ok(!is_shared && directory.relocated_at.is_none_or(|at| at < now - RELOCATION_DELAY))
+    Ok(!is_shared && directory.relocated_at.is_none_or(|relocated_at| relocated_at < now - RELOCATION_DELAY))
 }
 
-fn is_announcement(name: &str) -> bool {
+fn is_marker(name: &str) -> bool {
     let parts = name.strip_prefix(PREFIX).and_then(|rest| rest.split_once('-'));
     parts.is_some_and(|(id, time)| id.len() == 16 && u64::from_str_radix(id, 16).is_ok() && time.parse::<i64>().is_ok())
 }
@@ -66,8 +66,8 @@ mod tests {
     #[dyn_async]
     impl ObjectStore for FakeStore {
         async fn write(&self, name: &str, _bytes: ObjectBytes) -> Result<()> {
-            let written = name.rsplit('-').next().and_then(|time| time.parse().ok()).unwrap_or(0);
-            self.0.lock().push(ObjectEntry { name: name.to_owned(), written });
+            let written_at = name.rsplit('-').next().and_then(|time| time.parse().ok()).unwrap_or(0);
+            self.0.lock().push(ObjectEntry { name: name.to_owned(), written_at });
             Ok(())
         }
 
@@ -87,23 +87,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_copy_sweeps_only_after_the_original_is_gone() -> Result<()> {
+    async fn cloned_directory_sweeps_only_after_original_server_stops() -> Result<()> {
         let store = FakeStore::default();
         store.write("server-logs", stream::empty().boxed()).await?;
         let original = DataDirectory { id: 1, relocated_at: None };
-        let copy = DataDirectory { id: 2, relocated_at: Some(0) };
-        assert!(!may_sweep(&store, copy, 1).await?, "the original server has not had time to write its marker");
+        let cloned = DataDirectory { id: 2, relocated_at: Some(0) };
+        assert!(!may_sweep(&store, cloned, 1).await?, "the original server has not had time to write its marker");
         for hour in 1..30 {
             assert!(!may_sweep(&store, original, hour * HOUR).await?);
-            assert!(!may_sweep(&store, copy, hour * HOUR + 1).await?);
+            assert!(!may_sweep(&store, cloned, hour * HOUR + 1).await?);
         }
-        assert!(may_sweep(&store, copy, 54 * HOUR).await?);
+        assert!(may_sweep(&store, cloned, 54 * HOUR).await?);
         assert_eq!(store.0.lock().len(), 2, "one marker and the unrelated object remain");
         Ok(())
     }
 
     #[tokio::test]
-    async fn a_restarted_server_sweeps_at_once() -> Result<()> {
+    async fn restarted_server_sweeps_immediately() -> Result<()> {
         let (store, directory) = (FakeStore::default(), DataDirectory { id: 1, relocated_at: None });
         assert!(may_sweep(&store, directory, 1).await?);
         assert!(may_sweep(&store, directory, 2).await?);

@@ -83,39 +83,39 @@ async fn sweep_rows(engine: &Arc<EngineShared>, after_id: &str) -> Result<Option
     let time = |time| (SqlType::TimestampTz(None), Value::TimestampTz(time));
     let find = format!("SELECT id FROM {table} WHERE id > $1 ORDER BY id LIMIT {PAGE_SIZE}");
     let mut lookup_session = session(engine, blobs)?;
-    let found = run(&mut *lookup_session, parse_internal(&find)?, &[text(after_id)]).await;
+    let page = run(&mut *lookup_session, parse_internal(&find)?, &[text(after_id)]).await;
     let Some(last) =
-        finish_transaction(lookup_session, found).await?.rows.into_iter().next_back().map(|row| blob_from_row(row).id)
+        finish_transaction(lookup_session, page).await?.rows.into_iter().next_back().map(|row| blob_from_row(row).id)
     else {
         return Ok(None);
     };
-    let within = "id > $1 AND id <= $2";
+    let id_range_condition = "id > $1 AND id <= $2";
     let ids = [text(after_id), text(&last)];
-    let unused_now = unreferenced_condition(&engine.cluster.catalog(), blobs);
-    let is_used = unused_now.as_ref().map_or_else(|| "TRUE".to_owned(), |unused| format!("NOT ({unused})"));
-    let mut marks = vec![(
+    let unreferenced = unreferenced_condition(&engine.cluster.catalog(), blobs);
+    let is_used = unreferenced.as_ref().map_or_else(|| "TRUE".to_owned(), |unused| format!("NOT ({unused})"));
+    let mut updates = vec![(
         format!(
-            "UPDATE {table} AS blob SET unused_since = NULL WHERE {within} AND unused_since IS NOT NULL AND {is_used}"
+            "UPDATE {table} AS blob SET unused_since = NULL WHERE {id_range_condition} AND unused_since IS NOT NULL AND {is_used}"
         ),
         ids.to_vec(),
     )];
-    if let Some(unused) = &unused_now {
-        marks.push((
+    if let Some(unused) = &unreferenced {
+        updates.push((
             format!(
-                "UPDATE {table} AS blob SET unused_since = $3 WHERE {within} AND unused_since IS NULL AND {unused}"
+                "UPDATE {table} AS blob SET unused_since = $3 WHERE {id_range_condition} AND unused_since IS NULL AND {unused}"
             ),
             [ids.as_slice(), &[time(clock::now())]].concat(),
         ));
     }
-    for (statement, parameters) in marks {
+    for (statement, parameters) in updates {
         let mut mark_session = session(engine, blobs)?;
-        let done = run(&mut *mark_session, parse_internal(&statement)?, &parameters).await;
-        finish_transaction(mark_session, done.map(drop)).await?;
+        let result = run(&mut *mark_session, parse_internal(&statement)?, &parameters).await;
+        finish_transaction(mark_session, result.map(drop)).await?;
     }
     let mut delete_session = session(engine, blobs)?;
-    let old = [ids.as_slice(), &[time(clock::now() - ROW_GRACE_MICROS)]].concat();
-    let done = remove_rows(engine, &mut delete_session, blobs, within, &old).await;
-    for blob in finish_transaction(delete_session, done).await?.into_iter().map(blob_from_row) {
+    let expiry_parameters = [ids.as_slice(), &[time(clock::now() - ROW_GRACE_MICROS)]].concat();
+    let result = remove_rows(engine, &mut delete_session, blobs, id_range_condition, &expiry_parameters).await;
+    for blob in finish_transaction(delete_session, result).await?.into_iter().map(blob_from_row) {
         let removed = async { engine.objects(ObjectStoreRef::Blob(&blob))?.remove(&blob.object).await };
         if let Err(error) = removed.await {
             // A later sweep removes the object as an orphan.
@@ -130,14 +130,14 @@ async fn remove_rows(
     engine: &Arc<EngineShared>,
     session: &mut SqlSession,
     blobs: RelationId,
-    within: &str,
-    old: &[(SqlType, Value)],
+    id_range_condition: &str,
+    expiry_parameters: &[(SqlType, Value)],
 ) -> Result<Vec<Row>> {
     let table = quoted(BLOBS_TABLE);
-    let is_old = format!("{within} AND unused_since < $3");
+    let expired_condition = format!("{id_range_condition} AND unused_since < $3");
     // Skip rows that a transaction has locked in order to reference them. Locking the rest blocks new references.
-    let lock = format!("SELECT id FROM {table} WHERE {is_old} FOR UPDATE SKIP LOCKED");
-    let locked = run(session, parse_internal(&lock)?, old).await?.rows;
+    let lock = format!("SELECT id FROM {table} WHERE {expired_condition} FOR UPDATE SKIP LOCKED");
+    let locked = run(session, parse_internal(&lock)?, expiry_parameters).await?.rows;
     // Read the catalog after locking, so that it includes every table that can reference these rows.
     let Some(unused) = unreferenced_condition(&engine.cluster.catalog(), blobs).filter(|_| !locked.is_empty()) else {
         return Ok(vec![]);
@@ -145,16 +145,16 @@ async fn remove_rows(
     let ids = locked.into_iter().filter_map(|mut row| row.pop()).collect();
     let ids = (SqlType::Array(Box::new(SqlType::Text)), Value::Array(ids));
     let delete = format!(
-        "DELETE FROM {table} AS blob WHERE {is_old} AND id = ANY ($4) AND {unused} RETURNING id, object, site, bytes"
+        "DELETE FROM {table} AS blob WHERE {expired_condition} AND id = ANY ($4) AND {unused} RETURNING id, object, site, bytes"
     );
-    Ok(run(session, parse_internal(&delete)?, &[old, &[ids]].concat()).await?.rows)
+    Ok(run(session, parse_internal(&delete)?, &[expiry_parameters, &[ids]].concat()).await?.rows)
 }
 
 /// Reports blobs whose bytes are missing or unreadable, for VERIFY.
 pub(crate) fn find_missing(engine: Arc<EngineShared>) -> BoxStream<'static, Result<Finding>> {
     let pages = stream::try_unfold((engine, String::new()), |(engine, after_id)| async move {
         let page = find_missing_after(&engine, after_id).await?;
-        Ok::<_, Error>(page.map(|(found, last)| (stream::iter(found.into_iter().map(Ok)), (engine, last))))
+        Ok::<_, Error>(page.map(|(findings, last)| (stream::iter(findings.into_iter().map(Ok)), (engine, last))))
     });
     pages.try_flatten().boxed()
 }
@@ -167,12 +167,14 @@ async fn find_missing_after(engine: &Arc<EngineShared>, after_id: String) -> Res
         quoted(BLOBS_TABLE)
     );
     let mut lookup_session = session(engine, blobs)?;
-    let done = run(&mut *lookup_session, parse_internal(&statement)?, &[(SqlType::Text, Value::Text(after_id))]).await;
-    let rows: Vec<Blob> = finish_transaction(lookup_session, done).await?.rows.into_iter().map(blob_from_row).collect();
+    let result =
+        run(&mut *lookup_session, parse_internal(&statement)?, &[(SqlType::Text, Value::Text(after_id))]).await;
+    let rows: Vec<Blob> =
+        finish_transaction(lookup_session, result).await?.rows.into_iter().map(blob_from_row).collect();
     let Some(last) = rows.last().map(|blob| blob.id.clone()) else { return Ok(None) };
-    let mut found = vec![];
+    let mut findings = vec![];
     for blob in rows {
-        let (kind, detail) = match last_byte(engine, &blob).await {
+        let (kind, detail) = match read_last_byte(engine, &blob).await {
             Ok(()) => continue,
             Err(error) if error.kind() == ErrorKind::NoRow => {
                 (FindingKind::Missing, format!("object {} does not exist", blob.object))
@@ -182,13 +184,13 @@ async fn find_missing_after(engine: &Arc<EngineShared>, after_id: String) -> Res
         };
         let object = Some(format!("(id)=({})", blob.id));
         let (table, site) = (Some(BLOBS_TABLE.to_owned()), blob.site.unwrap_or_default());
-        found.push(Finding { table, fragment: None, site, kind, object, rows: Some(1), detail });
+        findings.push(Finding { table, fragment: None, site, kind, object, rows: Some(1), detail });
     }
-    Ok(Some((found, last)))
+    Ok(Some((findings, last)))
 }
 
 /// Reads the last byte of a blob, which shows that the object is complete.
-async fn last_byte(engine: &Arc<EngineShared>, blob: &Blob) -> Result<()> {
+async fn read_last_byte(engine: &Arc<EngineShared>, blob: &Blob) -> Result<()> {
     let store = engine.objects(ObjectStoreRef::Blob(blob))?;
     store.read(&blob.object, blob.bytes.saturating_sub(1)..blob.bytes).await?.try_for_each(|_| async { Ok(()) }).await
 }
@@ -212,25 +214,29 @@ async fn remove_objects(engine: &Arc<EngineShared>) -> Result<()> {
     let Some(blobs) = catalog.table(BLOBS_TABLE).map(|table| table.id) else { return Ok(()) };
     for site in [None].into_iter().chain(catalog.object_store().map(Some)) {
         if site.is_some() || engine.cluster.nodes().is_empty() {
-            remove_objects_at(engine, blobs, &*engine.objects(ObjectStoreRef::Site(site))?).await?;
+            remove_orphaned_objects_in(engine, blobs, &*engine.objects(ObjectStoreRef::Site(site))?).await?;
         }
     }
     Ok(())
 }
 
-async fn remove_objects_at(engine: &Arc<EngineShared>, blobs: RelationId, store: &dyn ObjectStore) -> Result<()> {
-    let until = clock::now() - OBJECT_GRACE_MICROS;
+async fn remove_orphaned_objects_in(
+    engine: &Arc<EngineShared>,
+    blobs: RelationId,
+    store: &dyn ObjectStore,
+) -> Result<()> {
+    let cutoff = clock::now() - OBJECT_GRACE_MICROS;
     // Objects with other names were not written by Atoll.
-    let is_leftover = move |name: &str, written: i64| written < until && is_blob_object(name);
-    let old = store.list().try_filter(|entry| std::future::ready(is_leftover(&entry.name, entry.written)));
-    let mut old = old.try_chunks(PAGE_SIZE);
+    let is_leftover = move |name: &str, written: i64| written < cutoff && is_blob_object(name);
+    let candidates = store.list().try_filter(|entry| std::future::ready(is_leftover(&entry.name, entry.written_at)));
+    let mut candidates = candidates.try_chunks(PAGE_SIZE);
     let statement = format!("SELECT object FROM {} WHERE object = ANY ($1)", quoted(BLOBS_TABLE));
-    while let Some(entries) = old.try_next().await.map_err(|error| error.1)? {
+    while let Some(entries) = candidates.try_next().await.map_err(|error| error.1)? {
         let names = entries.iter().map(|entry| Value::Text(entry.name.clone())).collect();
         let names = (SqlType::Array(Box::new(SqlType::Text)), Value::Array(names));
         let mut lookup_session = session(engine, blobs)?;
-        let done = run(&mut *lookup_session, parse_internal(&statement)?, &[names]).await;
-        let referenced = finish_transaction(lookup_session, done).await?.rows;
+        let result = run(&mut *lookup_session, parse_internal(&statement)?, &[names]).await;
+        let referenced = finish_transaction(lookup_session, result).await?.rows;
         for entry in entries {
             if !referenced.iter().any(|row| row.first() == Some(&Value::Text(entry.name.clone()))) {
                 store.remove(&entry.name).await?;
@@ -252,9 +258,9 @@ mod tests {
 
     #[test]
     fn recognizes_only_blob_object_names() {
-        let own = "5825e78b855ab2837bead3f6338996ec";
-        assert!(is_blob_object(own) && is_blob_object(&format!("{own}.part")));
-        for other in ["holiday.jpg", "5825E78B855AB2837BEAD3F6338996EC", &own[1..], ""] {
+        let blob_name = "5825e78b855ab2837bead3f6338996ec";
+        assert!(is_blob_object(blob_name) && is_blob_object(&format!("{blob_name}.part")));
+        for other in ["holiday.jpg", "5825E78B855AB2837BEAD3F6338996EC", &blob_name[1..], ""] {
             assert!(!is_blob_object(other), "{other}");
         }
     }

@@ -4,7 +4,7 @@
 //! Invariant: only the database tables record which events have been processed. Each event therefore takes effect
 //! exactly once, regardless of which node processes it or when a node fails.
 
-use super::batch::{Batch, Source, dead_letter_reason, finish_transaction, parse_internal, run};
+use super::batch::{Batch, EventQueue, dead_letter_reason, finish_transaction, parse_internal, run};
 use super::subscription::Subscription;
 use crate::ddl::quoted;
 use crate::pg::uuids;
@@ -51,18 +51,18 @@ struct ScanPosition {
 impl ScanPosition {
     /// Returns the event ID after which to scan, and whether this is a scan from the start.
     fn next(&self) -> (Option<String>, bool) {
-        let is_time =
+        let is_full_scan_due =
             self.last_full_scan.elapsed() > FULL_SCAN_INTERVAL.max(self.full_scan_duration * FULL_SCAN_TIME_DIVISOR);
         match self.last.as_deref().and_then(uuids::time_of) {
-            Some(time) if !is_time => (Some(uuids::first_of(time - LATE_COMMIT_MICROS)), false),
+            Some(time) if !is_full_scan_due => (Some(uuids::min_for_time(time - LATE_COMMIT_MICROS)), false),
             _ => (None, true),
         }
     }
 
     /// True if an incremental scan indicates that ALTER CONSUMER has requeued older events.
-    fn is_rewound(&self, found: &[Event], is_full: bool) -> bool {
+    fn is_rewound(&self, events: &[Event], is_full: bool) -> bool {
         let Some(last) = &self.last else { return false };
-        found.iter().any(|event| event.id == *last) || (is_full && found.last().is_some_and(|event| event.id < *last))
+        events.iter().any(|event| event.id == *last) || (is_full && events.last().is_some_and(|event| event.id < *last))
     }
 }
 
@@ -72,14 +72,14 @@ pub(super) async fn run_consumer(engine: Weak<EngineShared>, id: RelationId) {
     let (mut backoff, mut subscription) = (INITIAL_BACKOFF, None);
     loop {
         let Some(engine) = engine.upgrade() else { return };
-        let arrived = engine.jobs.arrived.clone();
+        let events_committed = engine.jobs.events_committed.clone();
         // Register before scanning, so that no notification is missed.
-        let woken = arrived.notified();
+        let notified = events_committed.notified();
         let catalog = engine.cluster.catalog();
         let Some(consumer) = catalog.consumers.get(&id).filter(|_| engine.cluster.is_cluster_coordinator()) else {
             return;
         };
-        let job_id = consumer.waiting;
+        let job_id = consumer.queue_table;
         let batch = Batch { engine: &engine, catalog: &catalog, consumer };
         let is_idle = match catalog.broker_topic(consumer.topic) {
             Some(_) => {
@@ -100,7 +100,7 @@ pub(super) async fn run_consumer(engine: Weak<EngineShared>, id: RelationId) {
                 drop((catalog, engine));
                 // A subscription already waits in its fetch from the broker.
                 if is_idle && subscription.is_none() {
-                    let _ = timeout(POLL_INTERVAL, woken).await;
+                    let _ = timeout(POLL_INTERVAL, notified).await;
                 }
             }
             // The server is shutting down.
@@ -135,8 +135,8 @@ async fn process_next_events(batch: &Batch<'_>, position: &mut ScanPosition) -> 
     if is_full_scan {
         (position.last_full_scan, position.full_scan_duration) = (Instant::now(), started.elapsed());
     }
-    let waiting = catalog.tables.get(&consumer.waiting).map_or(0, |table| estimated_rows(engine, table));
-    batch.record_backlog(waiting, events.first().and_then(|event| uuids::time_of(&event.id)));
+    let pending_count = catalog.tables.get(&consumer.queue_table).map_or(0, |table| estimated_rows(engine, table));
+    batch.record_backlog(pending_count, events.first().and_then(|event| uuids::time_of(&event.id)));
     for part in events.chunk_by(are_close_in_time) {
         batch.process(&mut PendingEvents, part).await?;
     }
@@ -154,17 +154,24 @@ fn are_close_in_time(event: &Event, next: &Event) -> bool {
 /// The consumer's queue table, which lists its pending events.
 struct PendingEvents;
 
-impl Source<Event> for PendingEvents {
-    async fn take(&self, batch: &Batch<'_>, session: &mut SqlSession, events: &[Event]) -> Result<Events> {
+impl EventQueue<Event> for PendingEvents {
+    async fn dequeue(&self, batch: &Batch<'_>, session: &mut SqlSession, events: &[Event]) -> Result<Events> {
         session.take_events(batch.consumer, events).await
     }
 
-    async fn reject(&self, batch: &Batch<'_>, session: &mut SqlSession, event: &Event, error: &Error) -> Result<()> {
+    async fn dead_letter(
+        &self,
+        batch: &Batch<'_>,
+        session: &mut SqlSession,
+        event: &Event,
+        error: &Error,
+    ) -> Result<()> {
         let definition = &batch.consumer.definition;
-        let (waiting, rejected) = (quoted(&definition.waiting()), quoted(&definition.rejected()));
-        let dequeue = format!("DELETE FROM {waiting} WHERE {EVENT_ID} = $1");
+        let (queue_table, dead_letter_table) =
+            (quoted(&definition.queue_table_name()), quoted(&definition.dead_letter_table_name()));
+        let dequeue = format!("DELETE FROM {queue_table} WHERE {EVENT_ID} = $1");
         let dead_letter = format!(
-            "INSERT INTO {rejected} VALUES ($1, clock_timestamp(), $2, $3) ON CONFLICT ({EVENT_ID}) DO UPDATE \
+            "INSERT INTO {dead_letter_table} VALUES ($1, clock_timestamp(), $2, $3) ON CONFLICT ({EVENT_ID}) DO UPDATE \
              SET rejected_at = excluded.rejected_at, sqlstate = excluded.sqlstate, reason = excluded.reason"
         );
         let event = (SqlType::Uuid, Value::Text(event.id.clone()));
@@ -181,8 +188,8 @@ impl Source<Event> for PendingEvents {
 fn batch_limit(engine: &EngineShared, catalog: &Catalog, consumer: &Consumer) -> usize {
     let Some(topic) = catalog.tables.get(&consumer.topic) else { return MAX_BATCH_EVENTS };
     let bytes: u64 = topic.fragments.iter().map(|f| engine.cluster.sites().statistics(topic, f.id).bytes).sum();
-    let each = (bytes / estimated_rows(engine, topic).max(1)).max(1);
-    usize::try_from(MAX_BATCH_BYTES / each).unwrap_or(MAX_BATCH_EVENTS).clamp(1, MAX_BATCH_EVENTS)
+    let bytes_per_event = (bytes / estimated_rows(engine, topic).max(1)).max(1);
+    usize::try_from(MAX_BATCH_BYTES / bytes_per_event).unwrap_or(MAX_BATCH_EVENTS).clamp(1, MAX_BATCH_EVENTS)
 }
 
 /// Returns the estimated row count of a table.

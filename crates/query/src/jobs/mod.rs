@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(crate) struct Jobs {
     /// Notified when new events are committed.
-    arrived: Arc<Notify>,
+    events_committed: Arc<Notify>,
     /// The last error of each failing job. A consumer's key is the ID of its queue table.
     errors: Mutex<BTreeMap<RelationId, String>>,
     /// The inputs of each materialized view at its last refresh.
@@ -47,7 +47,7 @@ pub(crate) struct Jobs {
 impl Jobs {
     /// Wakes the consumers after events have been committed.
     pub(crate) fn wake(&self) {
-        self.arrived.notify_waiters();
+        self.events_committed.notify_waiters();
     }
 
     /// Returns the last error of a failing job, if this node has recorded one.
@@ -68,7 +68,7 @@ impl Jobs {
 }
 
 /// Spawns a job unless it is already running. Returns true if it was spawned.
-fn start(
+fn spawn_unless_running(
     running: &Arc<Mutex<BTreeSet<RelationId>>>,
     id: RelationId,
     job: impl Future<Output = ()> + Send + 'static,
@@ -104,15 +104,15 @@ pub(crate) async fn run(engine: Weak<EngineShared>) {
     );
     let mut previous_catalog = Arc::new(Catalog::initial());
     let running: Arc<Mutex<BTreeSet<RelationId>>> = Arc::default();
-    let (mut cleaned, mut swept, mut catalog_version) = (Instant::now(), None::<Instant>, None);
+    let (mut last_retention_run, mut last_blob_sweep, mut catalog_version) = (Instant::now(), None::<Instant>, None);
     loop {
         {
             let Some(engine) = engine.upgrade() else { return };
             let catalog = engine.cluster.catalog();
             log_disabled_endpoints(&mut previous_catalog, &catalog);
-            engine.tallies.history.tick(crate::clock::now());
+            engine.statement_stats.history.tick(crate::clock::now());
             if catalog_version.replace(catalog.version) != Some(catalog.version) {
-                engine.tallies.retain(&catalog);
+                engine.statement_stats.retain(&catalog);
                 engine.jobs.consumers.retain(&catalog);
                 engine.jobs.errors.lock().retain(|id, _| catalog.tables.contains_key(id));
             }
@@ -122,20 +122,20 @@ pub(crate) async fn run(engine: Weak<EngineShared>) {
             if engine.cluster.is_cluster_coordinator() {
                 let weak = Arc::downgrade(&engine);
                 for id in catalog.consumers.keys().copied() {
-                    start(&running, id, consumer::run_consumer(weak.clone(), id));
+                    spawn_unless_running(&running, id, consumer::run_consumer(weak.clone(), id));
                 }
                 for id in refresh::due(&catalog) {
-                    start(&running, id, refresh::refresh(weak.clone(), id));
+                    spawn_unless_running(&running, id, refresh::refresh(weak.clone(), id));
                 }
-                if swept.is_none_or(|swept| swept.elapsed() > blobs::SWEEP_INTERVAL)
-                    && start(&running, BLOB_SWEEP_JOB, blobs::sweep(engine.clone()))
+                if last_blob_sweep.is_none_or(|last_blob_sweep| last_blob_sweep.elapsed() > blobs::SWEEP_INTERVAL)
+                    && spawn_unless_running(&running, BLOB_SWEEP_JOB, blobs::sweep(engine.clone()))
                 {
-                    swept = Some(Instant::now());
+                    last_blob_sweep = Some(Instant::now());
                 }
-                if cleaned.elapsed() > retention::RETENTION_INTERVAL
-                    && start(&running, RETENTION_JOB, retention::apply(engine))
+                if last_retention_run.elapsed() > retention::RETENTION_INTERVAL
+                    && spawn_unless_running(&running, RETENTION_JOB, retention::apply(engine))
                 {
-                    cleaned = Instant::now();
+                    last_retention_run = Instant::now();
                 }
             }
         }

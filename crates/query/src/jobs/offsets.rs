@@ -36,16 +36,16 @@ pub(crate) type Positions = BTreeMap<i32, Position>;
 
 /// Returns the number of pending events and the time of the oldest.
 pub(crate) fn backlog(positions: &Positions) -> (u64, Option<i64>) {
-    let behind = positions.values().filter(|position| position.next < position.end);
+    let lagging = positions.values().filter(|position| position.next < position.end);
     (
-        behind.clone().map(|position| position.end.abs_diff(position.next)).sum(),
-        behind.map(|position| position.since).min(),
+        lagging.clone().map(|position| position.end.abs_diff(position.next)).sum(),
+        lagging.map(|position| position.since).min(),
     )
 }
 
 /// Reads the stored positions.
 pub(crate) async fn read(txn: &Arc<dyn Transaction>, consumer: &Consumer) -> Result<Positions> {
-    let rows = scan_rows(txn, &events_table(txn, consumer.waiting)?, 0, KeyRange::ALL, None).await?;
+    let rows = scan_rows(txn, &events_table(txn, consumer.queue_table)?, 0, KeyRange::ALL, None).await?;
     let position = |row: &Row| match row[..] {
         [Value::Int4(partition), Value::Int8(next), Value::Int8(end), Value::TimestampTz(since)] => {
             Ok((partition, Position { next, end, since }))
@@ -65,18 +65,19 @@ pub(super) async fn replace(
     old: &Positions,
     new: &Positions,
 ) -> Result<()> {
-    let table = events_table(txn, consumer.waiting)?;
+    let table = events_table(txn, consumer.queue_table)?;
     txn.lock_table(&table, TableLock::Write).await?;
-    let changed: Vec<i32> = new.keys().copied().filter(|at| old.get(at) != new.get(at)).collect();
-    let keys: Vec<Row> = changed.iter().map(|at| vec![Value::Int4(*at)]).collect();
-    let locked =
-        txn.lock(&FragmentRef { table: table.clone(), at: 0 }, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+    let changed: Vec<i32> = new.keys().copied().filter(|partition| old.get(partition) != new.get(partition)).collect();
+    let keys: Vec<Row> = changed.iter().map(|partition| vec![Value::Int4(*partition)]).collect();
+    let locked = txn
+        .lock(&FragmentRef { table: table.clone(), position: 0 }, &keys, LockMode::Exclusive, LockWait::Wait)
+        .await?;
     let mut changes = vec![];
-    for (at, stored) in changed.into_iter().zip(locked) {
-        if stored.row != old.get(&at).map(|position| position.row(at)) {
+    for (partition, stored) in changed.into_iter().zip(locked) {
+        if stored.row != old.get(&partition).map(|position| position.row(partition)) {
             return Err(concurrent_worker_error());
         }
-        let new = new[&at].row(at);
+        let new = new[&partition].row(partition);
         changes.push(match stored.row {
             Some(old) => RowChange::Update { old, new },
             None => RowChange::Insert(new),

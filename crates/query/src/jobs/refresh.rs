@@ -27,12 +27,12 @@ pub(super) struct RefreshInputs {
 /// schedule starts with its first manual refresh.
 pub(super) fn due(catalog: &Catalog) -> impl Iterator<Item = RelationId> {
     let now = clock::now();
-    let is_due = move |every: u64, as_of: Option<i64>| {
-        let every = i64::try_from(every).unwrap_or(i64::MAX).saturating_mul(1_000_000);
-        as_of.is_some_and(|as_of| as_of.saturating_add(every) <= now)
+    let is_due = move |interval: u64, as_of: Option<i64>| {
+        let interval = i64::try_from(interval).unwrap_or(i64::MAX).saturating_mul(1_000_000);
+        as_of.is_some_and(|as_of| as_of.saturating_add(interval) <= now)
     };
     let views = catalog.materialized.iter();
-    views.filter(move |(_, view)| view.refresh.is_some_and(|every| is_due(every, view.as_of))).map(|(id, _)| *id)
+    views.filter(move |(_, view)| view.refresh.is_some_and(|interval| is_due(interval, view.as_of))).map(|(id, _)| *id)
 }
 
 /// Refreshes a view, unless its inputs are unchanged.
@@ -69,8 +69,8 @@ pub(super) async fn refresh(engine: Weak<EngineShared>, id: RelationId) {
 async fn run_refresh(engine: &Arc<EngineShared>, catalog: &Catalog, id: RelationId, name: &str) -> Result<()> {
     let mut session = engine.internal_session(catalog.owner_of(id), id, &format!("refresh of {name}"))?;
     let statement = parse_internal(&format!("REFRESH MATERIALIZED VIEW {}", quoted(name)))?;
-    let done = run(&mut *session, statement, &[]).await;
-    finish_transaction(session, done.map(drop)).await
+    let result = run(&mut *session, statement, &[]).await;
+    finish_transaction(session, result.map(drop)).await
 }
 
 /// Returns the current inputs of a view's query, or `None` if this node cannot detect every change to them.
@@ -80,17 +80,17 @@ fn current_inputs(engine: &Arc<EngineShared>, catalog: &Arc<Catalog>, id: Relati
     }
     let view = catalog.materialized.get(&id)?;
     let session = engine.internal_session(catalog.owner_of(id), id, "").ok()?;
-    let on = session.query_dependencies(catalog, &pg::parse_one(&view.query).ok()?).ok()??;
-    let views = on.views.iter().filter_map(|id| catalog.views.get(id));
+    let dependencies = session.query_dependencies(catalog, &pg::parse_one(&view.query).ok()?).ok()??;
+    let views = dependencies.views.iter().filter_map(|id| catalog.views.get(id));
     let queries = std::iter::once(&view.query).chain(views.map(|view| &view.query)).cloned().collect();
     let mut inputs = RefreshInputs { versions: vec![], queries };
-    for table in on.tables.iter().filter_map(|id| catalog.tables.get(id)) {
+    for table in dependencies.tables.iter().filter_map(|id| catalog.tables.get(id)) {
         for fragment in &table.fragments {
-            let is_here = |site| catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
-            if !fragment.replicas.iter().all(is_here) {
+            let is_embedded = |site| catalog.sites.get(site).is_some_and(|site| site.engine == SiteEngine::Embedded);
+            if !fragment.replicas.iter().all(is_embedded) {
                 return None;
             }
-            inputs.versions.push((fragment.id, engine.cluster.sites().statistics(table, fragment.id).modifications));
+            inputs.versions.push((fragment.id, engine.cluster.sites().statistics(table, fragment.id).change_version));
         }
     }
     Some(inputs)

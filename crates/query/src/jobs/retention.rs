@@ -23,8 +23,8 @@ const RESPONSE_TTL_MICROS: i64 = 86_400_000_000;
 /// Deletes all expired rows.
 pub(super) async fn apply(engine: Arc<EngineShared>) {
     let catalog = engine.cluster.catalog();
-    let answers = catalog.table(RESPONSES_TABLE).map(|table| table.id);
-    for table in catalog.topics.keys().copied().chain(answers) {
+    let responses_table = catalog.table(RESPONSES_TABLE).map(|table| table.id);
+    for table in catalog.topics.keys().copied().chain(responses_table) {
         // Reread the catalog for each batch, because the retention period may change.
         while let Some(expired) = ExpiredRows::of(&engine.cluster.catalog(), table) {
             match expired.delete(&engine).await {
@@ -45,7 +45,7 @@ struct ExpiredRows {
     /// The quoted table name.
     table: String,
     /// The column that determines the order of deletion.
-    order: (&'static str, SqlType),
+    sort_column: (&'static str, SqlType),
     condition: String,
     parameters: Vec<(SqlType, Value)>,
 }
@@ -59,7 +59,7 @@ impl ExpiredRows {
             return Some(ExpiredRows {
                 id,
                 table: quoted(&table.name),
-                order: ("answered_at", SqlType::TimestampTz(None)),
+                sort_column: ("answered_at", SqlType::TimestampTz(None)),
                 condition: "answered_at < $1".to_owned(),
                 parameters: vec![time(clock::now() - RESPONSE_TTL_MICROS)],
             });
@@ -67,21 +67,21 @@ impl ExpiredRows {
         let retention = i64::try_from(topic.retention.filter(|_| topic.broker.is_none())?)
             .unwrap_or(i64::MAX)
             .saturating_mul(1_000_000);
-        let until = clock::now().saturating_sub(retention);
+        let cutoff = clock::now().saturating_sub(retention);
         // Generated IDs increase with time, so filter by key. Also check the event time, because clients can supply
         // their own IDs.
         let mut condition = format!("{EVENT_ID} < $1 AND {EVENT_AT} < $2");
         for consumer in catalog.consumers_of(id) {
-            for table in [consumer.definition.waiting(), consumer.definition.rejected()] {
+            for table in [consumer.definition.queue_table_name(), consumer.definition.dead_letter_table_name()] {
                 condition += &format!(" AND {EVENT_ID} NOT IN (SELECT {EVENT_ID} FROM {})", quoted(&table));
             }
         }
         Some(ExpiredRows {
             id,
             table: quoted(&table.name),
-            order: (EVENT_ID, SqlType::Uuid),
+            sort_column: (EVENT_ID, SqlType::Uuid),
             condition,
-            parameters: vec![(SqlType::Uuid, Value::Text(uuids::first_of(until))), time(until)],
+            parameters: vec![(SqlType::Uuid, Value::Text(uuids::min_for_time(cutoff))), time(cutoff)],
         })
     }
 
@@ -89,17 +89,17 @@ impl ExpiredRows {
     async fn delete(&self, engine: &Arc<EngineShared>) -> Result<bool> {
         // Run as the bootstrap role, because the topic and its consumers may have different owners.
         let mut session = engine.internal_session(BOOTSTRAP_ROLE, self.id, "retention")?;
-        let done = self.delete_some(&mut *session).await;
-        finish_transaction(session, done).await
+        let result = self.delete_batch(&mut *session).await;
+        finish_transaction(session, result).await
     }
 
-    async fn delete_some(&self, session: &mut dyn Session) -> Result<bool> {
-        let ExpiredRows { table, order: (column, ty), condition, .. } = self;
+    async fn delete_batch(&self, session: &mut dyn Session) -> Result<bool> {
+        let ExpiredRows { table, sort_column: (column, ty), condition, .. } = self;
         let find =
             format!("SELECT {column} FROM {table} WHERE {condition} ORDER BY {column} LIMIT {DELETE_BATCH_ROWS}");
-        let mut found = run(session, parse_internal(&find)?, &self.parameters).await?.rows;
-        let count = found.len();
-        let Some(last) = found.pop().and_then(|mut row| row.pop()) else { return Ok(false) };
+        let mut expired_keys = run(session, parse_internal(&find)?, &self.parameters).await?.rows;
+        let count = expired_keys.len();
+        let Some(last) = expired_keys.pop().and_then(|mut row| row.pop()) else { return Ok(false) };
         let mut parameters = self.parameters.clone();
         parameters.push((ty.clone(), last));
         let delete = format!("DELETE FROM {table} WHERE {condition} AND {column} <= ${}", parameters.len());

@@ -5,7 +5,7 @@
 //! error the subscription is dropped, and the next one resumes from the stored offsets. If the broker has lost pending
 //! records, the consumer stops and reports an error.
 
-use super::batch::{Batch, Source, dead_letter_reason, finish_transaction, parse_internal, run};
+use super::batch::{Batch, EventQueue, dead_letter_reason, finish_transaction, parse_internal, run};
 use super::offsets::{self, INVALIDATED, Position, Positions, concurrent_worker_error};
 use crate::broker;
 use crate::clock;
@@ -37,7 +37,7 @@ pub(super) struct Subscription {
 }
 
 /// A record, and its event or decoding error.
-type Decoded = (Record, Result<Row>);
+type DecodedRecord = (Record, Result<Row>);
 
 /// Returns the topic of the batch's consumer.
 fn topic<'c>(batch: &Batch<'c>) -> Result<(&'c Arc<Table>, &'c BrokerTopic)> {
@@ -50,17 +50,17 @@ fn topic<'c>(batch: &Batch<'c>) -> Result<(&'c Arc<Table>, &'c BrokerTopic)> {
         .ok_or_else(|| Error::internal("topic of consumer is missing from the catalog"))
 }
 
-fn decode_records(batch: &Batch<'_>, records: Vec<Record>) -> Result<Vec<Decoded>> {
-    let (table, at) = topic(batch)?;
+fn decode_records(batch: &Batch<'_>, records: Vec<Record>) -> Result<Vec<DecodedRecord>> {
+    let (table, broker_topic) = topic(batch)?;
     let with_event = |record| {
-        let event = broker::decode_event(table, at, &record);
+        let event = broker::decode_event(table, broker_topic, &record);
         (record, event)
     };
     Ok(records.into_iter().map(with_event).collect())
 }
 
-fn has_key_column(rejected: &Table) -> bool {
-    rejected.position_of(RECORD_KEY).is_some()
+fn has_key_column(dead_letter_table: &Table) -> bool {
+    dead_letter_table.position_of(RECORD_KEY).is_some()
 }
 
 fn next_offsets(positions: &Positions) -> Vec<i64> {
@@ -70,34 +70,34 @@ fn next_offsets(positions: &Positions) -> Vec<i64> {
 impl Subscription {
     /// Waits briefly for the next records and processes them.
     pub(super) async fn step(last: Option<Subscription>, batch: &Batch<'_>) -> Result<Subscription> {
-        let (broker, at) = batch.engine.external.broker(batch.catalog, batch.consumer.topic)?;
-        let mut this = match last.filter(|last| Arc::ptr_eq(&last.broker, &broker)) {
+        let (broker, broker_topic) = batch.engine.external.broker(batch.catalog, batch.consumer.topic)?;
+        let mut subscription = match last.filter(|last| Arc::ptr_eq(&last.broker, &broker)) {
             Some(last) if Instant::now() < last.next_refresh => last,
             last => {
-                retry(batch).await?;
+                retry_dead_letters(batch).await?;
                 let started = Instant::now();
-                let positions = refresh_positions(batch, &*broker, at).await?;
+                let positions = refresh_positions(batch, &*broker, broker_topic).await?;
                 // With many partitions or a high-latency broker, limit offset refreshes to about a tenth of the elapsed
                 // time.
                 let next_refresh = Instant::now()
                     + (10 * started.elapsed()).clamp(OFFSET_REFRESH_INTERVAL, 10 * OFFSET_REFRESH_INTERVAL);
                 let reader = match last.filter(|last| next_offsets(&last.positions) == next_offsets(&positions)) {
                     Some(last) => last.reader,
-                    None => broker.read(&at.name, &next_offsets(&positions)).await?,
+                    None => broker.read(&broker_topic.name, &next_offsets(&positions)).await?,
                 };
                 Subscription { broker, reader, positions, next_refresh }
             }
         };
-        let fetched = this.reader.fetch().await?;
-        batch.process(&mut this.positions, &decode_records(batch, fetched.records)?).await?;
+        let fetched = subscription.reader.fetch().await?;
+        batch.process(&mut subscription.positions, &decode_records(batch, fetched.records)?).await?;
         // Advance to the reader's offsets, because the last records may be followed by offsets that have no record.
-        let mut passed = this.positions.clone();
-        for (position, offset) in passed.values_mut().zip(fetched.offsets) {
+        let mut advanced = subscription.positions.clone();
+        for (position, offset) in advanced.values_mut().zip(fetched.offsets) {
             position.next = offset;
             position.end = position.end.max(offset);
         }
-        store(batch, &this.positions, &passed).await?;
-        Ok(Subscription { positions: passed, ..this })
+        store_positions(batch, &subscription.positions, &advanced).await?;
+        Ok(Subscription { positions: advanced, ..subscription })
     }
 
     /// Returns true if no records are pending.
@@ -106,21 +106,21 @@ impl Subscription {
     }
 }
 
-async fn store(batch: &Batch<'_>, old: &Positions, new: &Positions) -> Result<()> {
+async fn store_positions(batch: &Batch<'_>, old: &Positions, new: &Positions) -> Result<()> {
     if old == new {
         return Ok(());
     }
     let mut session = batch.session()?;
-    let done = offsets::replace(&session.begin_statement().await?, batch.consumer, old, new).await;
-    finish_transaction(session, done).await
+    let result = offsets::replace(&session.begin_statement().await?, batch.consumer, old, new).await;
+    finish_transaction(session, result).await
 }
 
 /// Updates the stored positions from the broker's partition offsets. A new partition is read from its oldest record.
-async fn refresh_positions(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTopic) -> Result<Positions> {
+async fn refresh_positions(batch: &Batch<'_>, broker: &dyn Broker, broker_topic: &BrokerTopic) -> Result<Positions> {
     let mut session = batch.session()?;
     let stored = offsets::read(&session.begin_statement().await?, batch.consumer).await;
     let stored = finish_transaction(session, stored).await?;
-    let extents = broker.extents(&at.name).await?;
+    let extents = broker.extents(&broker_topic.name).await?;
     // A partition's end offset never decreases. If one has, the topic was recreated, and the offsets of all partitions
     // are invalid.
     let is_recreated =
@@ -129,8 +129,8 @@ async fn refresh_positions(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTo
     for (partition, extent) in (0..).zip(extents) {
         let new = Position { next: extent.start, end: extent.start, since: clock::now() };
         let old = stored.get(&partition).copied().unwrap_or(new);
-        let begins_to_wait = old.end <= old.next && old.next < extent.end;
-        let since = if begins_to_wait { new.since } else { old.since };
+        let has_new_backlog = old.end <= old.next && old.next < extent.end;
+        let since = if has_new_backlog { new.since } else { old.since };
         // Persist the invalidation, so that the consumer stays stopped when the new topic grows beyond the old offsets.
         let is_invalidated = is_recreated || old.end == INVALIDATED;
         let end = if is_invalidated { INVALIDATED } else { extent.end };
@@ -144,9 +144,9 @@ async fn refresh_positions(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTo
             seeks.push(format!("PARTITION {partition} TO {resume}"));
         }
     }
-    store(batch, &stored, &positions).await?;
-    let (waiting, since) = offsets::backlog(&positions);
-    batch.record_backlog(waiting, since);
+    store_positions(batch, &stored, &positions).await?;
+    let (pending_count, since) = offsets::backlog(&positions);
+    batch.record_backlog(pending_count, since);
     if gaps.is_empty() {
         return Ok(positions);
     }
@@ -158,23 +158,24 @@ async fn refresh_positions(batch: &Batch<'_>, broker: &dyn Broker, at: &BrokerTo
     };
     let message = format!(
         "topic \"{}\" at site \"{}\" has lost records ({gaps}){remedy}: ALTER CONSUMER {name} SEEK {seeks}",
-        at.name, at.site
+        broker_topic.name, broker_topic.site
     );
     Err(Error::new(ErrorKind::NotInPrerequisiteState, message))
 }
 
 /// Processes the dead-lettered records that are marked for retry.
-async fn retry(batch: &Batch<'_>) -> Result<()> {
-    let rejected = quoted(&batch.consumer.definition.rejected());
-    let has_keys = batch.catalog.tables.get(&batch.consumer.rejected).is_some_and(|table| has_key_column(table));
+async fn retry_dead_letters(batch: &Batch<'_>) -> Result<()> {
+    let dead_letter_table = quoted(&batch.consumer.definition.dead_letter_table_name());
+    let has_keys =
+        batch.catalog.tables.get(&batch.consumer.dead_letter_table).is_some_and(|table| has_key_column(table));
     let key = if has_keys { RECORD_KEY } else { "NULL::bytea" };
     let find = format!(
-        "SELECT partition, record_offset, record_at, value, {key} FROM {rejected} WHERE retry \
+        "SELECT partition, record_offset, record_at, value, {key} FROM {dead_letter_table} WHERE retry \
          ORDER BY partition, record_offset LIMIT {RETRY_BATCH_SIZE}"
     );
     loop {
         let mut session = batch.session()?;
-        let found = run(&mut *session, parse_internal(&find)?, &[]).await;
+        let result = run(&mut *session, parse_internal(&find)?, &[]).await;
         let record = |row: Row| match <[Value; 5]>::try_from(row) {
             Ok([Value::Int4(partition), Value::Int8(offset), Value::TimestampTz(time), Value::Bytea(value), key]) => {
                 let key = if let Value::Bytea(key) = key { Some(key) } else { None };
@@ -183,7 +184,7 @@ async fn retry(batch: &Batch<'_>) -> Result<()> {
             _ => Err(Error::internal("invalid row in dead-letter table")),
         };
         let records =
-            finish_transaction(session, found).await?.rows.into_iter().map(record).collect::<Result<Vec<_>>>()?;
+            finish_transaction(session, result).await?.rows.into_iter().map(record).collect::<Result<Vec<_>>>()?;
         if records.is_empty() {
             return Ok(());
         }
@@ -192,7 +193,7 @@ async fn retry(batch: &Batch<'_>) -> Result<()> {
 }
 
 /// Dead-letters the records that could not be decoded, and returns the events of the others.
-async fn events(batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<Events> {
+async fn events(batch: &Batch<'_>, session: &mut SqlSession, records: &[DecodedRecord]) -> Result<Events> {
     for (record, error) in records.iter().filter_map(|(record, event)| Some((record, event.as_ref().err()?))) {
         dead_letter(batch, session, record, error).await?;
     }
@@ -202,7 +203,7 @@ async fn events(batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]
 
 async fn dead_letter(batch: &Batch<'_>, session: &mut SqlSession, record: &Record, error: &Error) -> Result<()> {
     let txn = session.begin_statement().await?;
-    let table = events_table(&txn, batch.consumer.rejected)?;
+    let table = events_table(&txn, batch.consumer.dead_letter_table)?;
     let mut new = vec![Value::Int4(record.partition), Value::Int8(record.offset)];
     // The row already exists if the consumer was rewound to this record.
     let old = txn.find_unique(&table, None, &new).await?;
@@ -221,31 +222,31 @@ async fn dead_letter(batch: &Batch<'_>, session: &mut SqlSession, record: &Recor
 }
 
 /// A queue of pending records.
-trait Queue: Send + Sync {
+trait RecordQueue: Send + Sync {
     /// Dequeues `records` in the session's transaction.
     fn remove(
         &self,
         batch: &Batch<'_>,
         session: &mut SqlSession,
-        records: &[Decoded],
+        records: &[DecodedRecord],
     ) -> impl Future<Output = Result<()>> + Send;
 
     /// Updates in-memory state after the dequeue has committed.
-    fn removed(&mut self, _records: &[Decoded]) {}
+    fn removed(&mut self, _records: &[DecodedRecord]) {}
 }
 
-impl Queue for Positions {
-    async fn remove(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<()> {
+impl RecordQueue for Positions {
+    async fn remove(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[DecodedRecord]) -> Result<()> {
         let mut advanced = self.clone();
         advanced.removed(records);
         offsets::replace(&session.begin_statement().await?, batch.consumer, self, &advanced).await
     }
 
-    fn removed(&mut self, records: &[Decoded]) {
+    fn removed(&mut self, records: &[DecodedRecord]) {
         for (record, _) in records {
             let next = record.offset + 1;
             self.entry(record.partition)
-                .and_modify(|at| *at = Position { next, end: at.end.max(next), since: record.time });
+                .and_modify(|position| *position = Position { next, end: position.end.max(next), since: record.time });
         }
     }
 }
@@ -253,10 +254,10 @@ impl Queue for Positions {
 /// The queue of dead-lettered records that are marked for retry.
 struct RetryQueue;
 
-impl Queue for RetryQueue {
-    async fn remove(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<()> {
-        let rejected = quoted(&batch.consumer.definition.rejected());
-        let delete = format!("DELETE FROM {rejected} WHERE partition = $1 AND record_offset = $2 AND retry");
+impl RecordQueue for RetryQueue {
+    async fn remove(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[DecodedRecord]) -> Result<()> {
+        let dead_letter_table = quoted(&batch.consumer.definition.dead_letter_table_name());
+        let delete = format!("DELETE FROM {dead_letter_table} WHERE partition = $1 AND record_offset = $2 AND retry");
         for (record, _) in records {
             let key = [(SqlType::Int4, Value::Int4(record.partition)), (SqlType::Int8, Value::Int8(record.offset))];
             if run(session, parse_internal(&delete)?, &key).await?.count != 1 {
@@ -267,18 +268,24 @@ impl Queue for RetryQueue {
     }
 }
 
-impl<Q: Queue> Source<Decoded> for Q {
-    async fn take(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[Decoded]) -> Result<Events> {
+impl<Q: RecordQueue> EventQueue<DecodedRecord> for Q {
+    async fn dequeue(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[DecodedRecord]) -> Result<Events> {
         self.remove(batch, session, records).await?;
         events(batch, session, records).await
     }
 
-    async fn reject(&self, batch: &Batch<'_>, session: &mut SqlSession, record: &Decoded, error: &Error) -> Result<()> {
+    async fn dead_letter(
+        &self,
+        batch: &Batch<'_>,
+        session: &mut SqlSession,
+        record: &DecodedRecord,
+        error: &Error,
+    ) -> Result<()> {
         self.remove(batch, session, std::slice::from_ref(record)).await?;
         dead_letter(batch, session, &record.0, error).await
     }
 
-    fn committed(&mut self, records: &[Decoded]) -> usize {
+    fn on_commit(&mut self, records: &[DecodedRecord]) -> usize {
         self.removed(records);
         records.iter().filter(|(_, event)| event.is_err()).count()
     }

@@ -1,7 +1,7 @@
 //! Recognizes and binds keyed statements.
 
 use super::formula::Formula;
-use super::{Action, Plan, Source, Update};
+use super::{Action, KeyValueSource, Plan, Update};
 use crate::dml::{self, params};
 use crate::pg::parse::Statement;
 use crate::rows;
@@ -32,13 +32,13 @@ impl Plan {
         let Statement::Sql(ast) = statement else { return Ok(None) };
         match ast.as_ref() {
             Ast::Query(query) => {
-                let simple = query.with.is_none()
+                let has_no_query_clauses = query.with.is_none()
                     && query.order_by.is_none()
                     && query.limit_clause.is_none()
                     && query.fetch.is_none()
                     && query.locks.is_empty();
                 let SetExpr::Select(select) = query.body.as_ref() else { return Ok(None) };
-                let plain = select.distinct.is_none()
+                let has_no_select_clauses = select.distinct.is_none()
                     && select.top.is_none()
                     && select.having.is_none()
                     && select.qualify.is_none()
@@ -46,29 +46,29 @@ impl Plan {
                     && select.named_window.is_empty()
                     && matches!(&select.group_by, GroupByExpr::Expressions(e, m) if e.is_empty() && m.is_empty());
                 let [from] = select.from.as_slice() else { return Ok(None) };
-                let Some((table, alias)) = one_table(catalog, from) else { return Ok(None) };
-                if !simple || !plain {
+                let Some((table, alias)) = single_table(catalog, from) else { return Ok(None) };
+                if !has_no_query_clauses || !has_no_select_clauses {
                     return Ok(None);
                 }
                 let (mut positions, mut columns) = (vec![], vec![]);
-                let mut take = |at: usize, name: Option<String>| {
-                    let Column { name: own, ty, .. } = &table.columns[at];
-                    positions.push(at);
-                    columns.push(ResultColumn::new(name.unwrap_or_else(|| own.clone()), ty.clone()));
+                let mut select_column = |position: usize, name: Option<String>| {
+                    let Column { name: column_name, ty, .. } = &table.columns[position];
+                    positions.push(position);
+                    columns.push(ResultColumn::new(name.unwrap_or_else(|| column_name.clone()), ty.clone()));
                 };
                 for item in &select.projection {
                     match item {
                         SelectItem::Wildcard(options) if options.to_string().is_empty() => {
-                            let shown = (0..table.columns.len()).filter(|p| !table.columns[*p].hidden);
-                            shown.for_each(|at| take(at, None));
+                            let visible_positions = (0..table.columns.len()).filter(|p| !table.columns[*p].hidden);
+                            visible_positions.for_each(|position| select_column(position, None));
                         }
                         SelectItem::UnnamedExpr(e) => {
-                            let Some(at) = column(&table, &alias, e) else { return Ok(None) };
-                            take(at, None);
+                            let Some(position) = column(&table, &alias, e) else { return Ok(None) };
+                            select_column(position, None);
                         }
                         SelectItem::ExprWithAlias { expr, alias: name } => {
-                            let Some(at) = column(&table, &alias, expr) else { return Ok(None) };
-                            take(at, Some(fold(name)));
+                            let Some(position) = column(&table, &alias, expr) else { return Ok(None) };
+                            select_column(position, Some(fold(name)));
                         }
                         _ => return Ok(None),
                     }
@@ -84,7 +84,7 @@ impl Plan {
                 Ok(Self::with_key(catalog, table, &alias, select.selection.as_ref(), inferred, action))
             }
             Ast::Update(update) => {
-                let Some((table, alias)) = one_table(catalog, &update.table) else { return Ok(None) };
+                let Some((table, alias)) = single_table(catalog, &update.table) else { return Ok(None) };
                 if update.from.is_some()
                     || update.returning.is_some()
                     || update.limit.is_some()
@@ -101,18 +101,19 @@ impl Plan {
                 for a in &update.assignments {
                     let AssignmentTarget::ColumnName(name) = &a.target else { return Ok(None) };
                     let [part] = name.0.as_slice() else { return Ok(None) };
-                    let Some(at) = part.as_ident().and_then(|i| table.position_of(&fold(i))) else {
+                    let Some(position) = part.as_ident().and_then(|i| table.position_of(&fold(i))) else {
                         return Ok(None);
                     };
-                    let fixed = table.key.contains(&table.columns[at].id) || table.columns[at].generated.is_some();
-                    if fixed
-                        || table.columns[at].hidden
-                        || assignments.iter().any(|(b, _)| *b == at)
-                        || !evaluable(&a.value)
+                    let is_key_or_generated =
+                        table.key.contains(&table.columns[position].id) || table.columns[position].generated.is_some();
+                    if is_key_or_generated
+                        || table.columns[position].hidden
+                        || assignments.iter().any(|(b, _)| *b == position)
+                        || !is_simple_expression(&a.value)
                     {
                         return Ok(None);
                     }
-                    assignments.push((at, a.value.clone()));
+                    assignments.push((position, a.value.clone()));
                 }
                 let Some(update) = Update::bind(state, &table, &alias, assignments, inferred)? else { return Ok(None) };
                 Ok(Some(Plan { action: Action::Update(update), ..plan }))
@@ -120,7 +121,7 @@ impl Plan {
             Ast::Delete(delete) => {
                 let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
                 let [from] = from.as_slice() else { return Ok(None) };
-                let Some((table, alias)) = one_table(catalog, from) else { return Ok(None) };
+                let Some((table, alias)) = single_table(catalog, from) else { return Ok(None) };
                 if delete.using.is_some() || delete.returning.is_some() || delete.limit.is_some() {
                     return Ok(None);
                 }
@@ -138,25 +139,25 @@ impl Plan {
         inferred: &mut BTreeMap<usize, SqlType>,
         action: Action,
     ) -> Option<Plan> {
-        let mut found: BTreeMap<usize, &Expr> = BTreeMap::new();
-        if table.has_hidden_key() || !equalities(&table, alias, selection?, &mut found) {
+        let mut conditions: BTreeMap<usize, &Expr> = BTreeMap::new();
+        if table.has_hidden_key() || !collect_equalities(&table, alias, selection?, &mut conditions) {
             return None;
         }
         let key_positions = table.key_positions();
-        if found.len() != key_positions.len() {
+        if conditions.len() != key_positions.len() {
             return None;
         }
         let mut key = vec![];
         for position in &key_positions {
-            let expr = found.get(position)?;
+            let expr = conditions.get(position)?;
             let ty = &table.columns[*position].ty.without_second_digits();
             key.push(match params::placeholder(expr) {
-                Some(at) => {
-                    let wanted = ty.of_parameter();
-                    if *inferred.entry(at).or_insert_with(|| wanted.clone()) != wanted {
+                Some(parameter_index) => {
+                    let parameter_type = ty.parameter_type();
+                    if *inferred.entry(parameter_index).or_insert_with(|| parameter_type.clone()) != parameter_type {
                         return None;
                     }
-                    Source::Parameter(at)
+                    KeyValueSource::Parameter(parameter_index)
                 }
                 None => {
                     let (from, value) = params::plain_literal(expr)?;
@@ -168,13 +169,13 @@ impl Plan {
                     if !exact || dml::assign::convert(value.clone(), &from, ty, &Zone::UTC).is_err() {
                         return None;
                     }
-                    Source::Literal(from, value)
+                    KeyValueSource::Literal(from, value)
                 }
             });
         }
         let placement = match &table.fragmentation {
             Fragmentation::Derived { direct: false, .. } => None,
-            _ => table.placing_positions().iter().map(|p| key_positions.iter().position(|k| k == p)).collect(),
+            _ => table.placement_positions().iter().map(|p| key_positions.iter().position(|k| k == p)).collect(),
         };
         Some(Plan { catalog: catalog.clone(), table, key, placement, action })
     }
@@ -193,37 +194,40 @@ impl Update {
         let Some(parameters) = (0..count).map(|n| inferred.get(&n).cloned()).collect::<Option<Vec<_>>>() else {
             return Ok(None);
         };
-        let mut named: Vec<(String, SqlType)> = table.columns.iter().map(|c| (c.name.clone(), c.ty.clone())).collect();
-        named.extend(parameters.iter().enumerate().map(|(n, ty)| (format!("${}", n + 1), ty.clone())));
-        let schema = rows::schema_of(named.iter().map(|(n, ty)| (n.as_str(), ty)));
+        let mut input_columns: Vec<(String, SqlType)> =
+            table.columns.iter().map(|c| (c.name.clone(), c.ty.clone())).collect();
+        input_columns.extend(parameters.iter().enumerate().map(|(n, ty)| (format!("${}", n + 1), ty.clone())));
+        let schema = rows::schema_of(input_columns.iter().map(|(n, ty)| (n.as_str(), ty)));
         let df_schema = rows::qualified_schema(alias, &schema)?;
         let (mut positions, mut values) = (vec![], vec![]);
-        let known = |e: &Expr| column(table, alias, e);
+        let resolve_column = |e: &Expr| column(table, alias, e);
         let formulas = assignments
             .iter()
-            .map(|(at, expr)| Formula::of(expr, &table.columns[*at].ty, table, &parameters, &known))
+            .map(|(position, expr)| {
+                Formula::of(expr, &table.columns[*position].ty, table, &parameters, &resolve_column)
+            })
             .collect();
-        for (at, mut expr) in assignments {
-            let mut unknown = false;
+        for (position, mut expr) in assignments {
+            let mut has_untyped_parameter = false;
             crate::syntax::change_expressions(&mut expr, |e| {
                 if let Some(n) = params::placeholder(e) {
-                    unknown |= n >= count;
+                    has_untyped_parameter |= n >= count;
                     *e = Expr::Identifier(Ident::with_quote('"', format!("${}", n + 1)));
                 }
             });
-            if unknown {
+            if has_untyped_parameter {
                 return Ok(None);
             }
-            positions.push(at);
+            positions.push(position);
             values.push(context::compile(state, &expr.to_string(), &df_schema)?);
         }
-        let types = named.into_iter().map(|(_, ty)| ty).collect();
+        let types = input_columns.into_iter().map(|(_, ty)| ty).collect();
         Ok(Some(Update { positions, values, schema, types, parameters, formulas }))
     }
 }
 
 /// Returns the single table in `from`, and the name by which the statement refers to it.
-fn one_table(catalog: &Catalog, from: &TableWithJoins) -> Option<(Arc<Table>, String)> {
+fn single_table(catalog: &Catalog, from: &TableWithJoins) -> Option<(Arc<Table>, String)> {
     let TableFactor::Table { name, alias, args: None, with_hints, version: None, sample: None, .. } = &from.relation
     else {
         return None;
@@ -251,19 +255,24 @@ fn column(table: &Table, alias: &str, expr: &Expr) -> Option<usize> {
 
 /// Collects `column = literal or parameter` conditions joined by AND. Returns false for any other condition, or if a
 /// column appears twice.
-fn equalities<'a>(table: &Table, alias: &str, expr: &'a Expr, found: &mut BTreeMap<usize, &'a Expr>) -> bool {
+fn collect_equalities<'a>(
+    table: &Table,
+    alias: &str,
+    expr: &'a Expr,
+    conditions: &mut BTreeMap<usize, &'a Expr>,
+) -> bool {
     match expr {
-        Expr::Nested(inner) => equalities(table, alias, inner, found),
+        Expr::Nested(inner) => collect_equalities(table, alias, inner, conditions),
         Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
-            equalities(table, alias, left, found) && equalities(table, alias, right, found)
+            collect_equalities(table, alias, left, conditions) && collect_equalities(table, alias, right, conditions)
         }
         Expr::BinaryOp { left, op: BinaryOperator::Eq, right } => {
-            let (at, value) = match (column(table, alias, left), column(table, alias, right)) {
-                (Some(at), None) => (at, right.as_ref()),
-                (None, Some(at)) => (at, left.as_ref()),
+            let (position, value) = match (column(table, alias, left), column(table, alias, right)) {
+                (Some(position), None) => (position, right.as_ref()),
+                (None, Some(position)) => (position, left.as_ref()),
                 _ => return false,
             };
-            found.insert(at, value).is_none()
+            conditions.insert(position, value).is_none()
         }
         _ => false,
     }
@@ -271,17 +280,17 @@ fn equalities<'a>(table: &Table, alias: &str, expr: &'a Expr, found: &mut BTreeM
 
 /// Returns true if an expression consists only of columns, literals, parameters and arithmetic, without subqueries or
 /// function calls.
-fn evaluable(expr: &Expr) -> bool {
+fn is_simple_expression(expr: &Expr) -> bool {
     match expr {
         Expr::Identifier(i) => i.quote_style.is_some() || !i.value.eq_ignore_ascii_case("default"),
         Expr::CompoundIdentifier(_) | Expr::Value(_) => true,
-        Expr::Nested(e) => evaluable(e),
-        Expr::UnaryOp { expr, .. } => evaluable(expr),
+        Expr::Nested(e) => is_simple_expression(e),
+        Expr::UnaryOp { expr, .. } => is_simple_expression(expr),
         Expr::BinaryOp { left, right, op } => {
             use BinaryOperator::{Divide, Minus, Modulo, Multiply, Plus, StringConcat};
             matches!(op, Plus | Minus | Multiply | Divide | Modulo | StringConcat)
-                && evaluable(left)
-                && evaluable(right)
+                && is_simple_expression(left)
+                && is_simple_expression(right)
         }
         _ => false,
     }

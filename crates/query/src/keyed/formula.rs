@@ -31,11 +31,11 @@ impl Formula {
         if !matches!(ty, SqlType::Int4 | SqlType::Int8) {
             return None;
         }
-        if let Some(at) = column(expr) {
-            return (table.columns[at].ty == *ty).then(|| Formula::Column(at, ty.clone()));
+        if let Some(position) = column(expr) {
+            return (table.columns[position].ty == *ty).then(|| Formula::Column(position, ty.clone()));
         }
-        if let Some(at) = params::placeholder(expr) {
-            return (parameters.get(at) == Some(ty)).then(|| Formula::Parameter(at, ty.clone()));
+        if let Some(position) = params::placeholder(expr) {
+            return (parameters.get(position) == Some(ty)).then(|| Formula::Parameter(position, ty.clone()));
         }
         if let Some((SqlType::Int8, Value::Int8(n))) = params::plain_literal(expr) {
             // PostgreSQL types a literal as `integer` if it fits.
@@ -63,15 +63,15 @@ impl Formula {
     ///
     /// # Errors
     /// Any error from looking up or converting a parameter value.
-    pub(super) fn bind_parameters(&self, given: &impl Fn(usize) -> Result<Value>) -> Result<SiteExpr> {
+    pub(super) fn bind_parameters(&self, parameter_value: &impl Fn(usize) -> Result<Value>) -> Result<SiteExpr> {
         Ok(match self {
             Formula::Column(position, ty) => SiteExpr::Column { source: 0, position: *position, ty: ty.clone() },
-            Formula::Parameter(at, ty) => SiteExpr::Value(ty.clone(), given(*at)?),
+            Formula::Parameter(position, ty) => SiteExpr::Value(ty.clone(), parameter_value(*position)?),
             Formula::Number(ty, value) => SiteExpr::Value(ty.clone(), value.clone()),
             Formula::Arithmetic(operator, left, right, ty) => SiteExpr::Arithmetic(
                 *operator,
-                Box::new(left.bind_parameters(given)?),
-                Box::new(right.bind_parameters(given)?),
+                Box::new(left.bind_parameters(parameter_value)?),
+                Box::new(right.bind_parameters(parameter_value)?),
                 ty.clone(),
             ),
         })

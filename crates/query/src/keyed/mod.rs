@@ -26,13 +26,13 @@ pub(crate) struct Plan {
     catalog: Arc<Catalog>,
     table: Arc<Table>,
     /// The source of each key column's value, in key order.
-    key: Vec<Source>,
+    key: Vec<KeyValueSource>,
     /// Positions of the fragmentation columns within the key. `None` if the key does not determine the fragment.
     placement: Option<Vec<usize>>,
     action: Action,
 }
 
-enum Source {
+enum KeyValueSource {
     Parameter(usize),
     Literal(SqlType, Value),
 }
@@ -71,19 +71,19 @@ pub(crate) async fn run(
         return Ok(None);
     }
     let key = plan.key(param_types, params, zone)?;
-    let rows = match key {
+    let fragment_range = match key {
         // No row can match, for example because the value is NULL.
         None => 0..0,
-        Some(ref key) => plan.candidates(key),
+        Some(ref key) => plan.candidate_fragments(key),
     };
     let key = key.unwrap_or_default();
-    crate::metrics::record_statement(rows.len());
+    crate::metrics::record_statement(fragment_range.len());
     match &plan.action {
         Action::Select { positions, columns } => {
             let mut out = vec![];
-            let is_single_fragment = rows.len() == 1;
-            for at in rows {
-                let fragment = plan.fragment(at);
+            let is_single_fragment = fragment_range.len() == 1;
+            for fragment_index in fragment_range {
+                let fragment = plan.fragment(fragment_index);
                 let found = if is_single_fragment {
                     txn.get_single_row(&fragment, &key, positions).await?
                 } else {
@@ -97,29 +97,33 @@ pub(crate) async fn run(
             Ok(Some(Execution::Rows { columns: columns.clone(), rows: out, tag: "SELECT" }))
         }
         Action::Update(update) => {
-            if rows.len() == 1
+            if fragment_range.len() == 1
                 && let Some(set) = update.site_expressions(param_types, params, zone)?
-                && let Some(found) = txn.update_row(&plan.fragment(rows.start), &key, &set).await?
+                && let Some(found) = txn.update_row(&plan.fragment(fragment_range.start), &key, &set).await?
             {
-                return Ok(Some(done("UPDATE", u64::from(found))));
+                return Ok(Some(command_result("UPDATE", u64::from(found))));
             }
             txn.lock_table(&plan.table, TableLock::Write).await?;
-            let Some(old) = plan.lock(txn, rows, key).await? else { return Ok(Some(done("UPDATE", 0))) };
+            let Some(old) = plan.lock(txn, fragment_range, key).await? else {
+                return Ok(Some(command_result("UPDATE", 0)));
+            };
             let new = update.apply(&plan.table, &old, (param_types, params), zone)?;
             dml::check_not_null(&plan.table, std::slice::from_ref(&new))?;
             txn.write(&plan.table, vec![RowChange::Update { old, new }]).await?;
-            Ok(Some(done("UPDATE", 1)))
+            Ok(Some(command_result("UPDATE", 1)))
         }
         Action::Delete => {
             txn.lock_table(&plan.table, TableLock::Write).await?;
-            let Some(old) = plan.lock(txn, rows, key).await? else { return Ok(Some(done("DELETE", 0))) };
+            let Some(old) = plan.lock(txn, fragment_range, key).await? else {
+                return Ok(Some(command_result("DELETE", 0)));
+            };
             txn.write(&plan.table, vec![RowChange::Delete(old)]).await?;
-            Ok(Some(done("DELETE", 1)))
+            Ok(Some(command_result("DELETE", 1)))
         }
     }
 }
 
-fn done(tag: &'static str, rows: u64) -> Execution {
+fn command_result(tag: &'static str, rows: u64) -> Execution {
     Execution::Done { tag, rows: Some(rows) }
 }
 
@@ -142,8 +146,8 @@ impl Plan {
         Arc::ptr_eq(catalog, &self.catalog)
     }
 
-    fn fragment(&self, at: usize) -> FragmentRef {
-        FragmentRef { table: self.table.clone(), at }
+    fn fragment(&self, fragment_index: usize) -> FragmentRef {
+        FragmentRef { table: self.table.clone(), position: fragment_index }
     }
 
     /// Evaluates the key. Returns `None` if no row can have it.
@@ -153,8 +157,10 @@ impl Plan {
             let column = self.table.position(*id).map(|p| &self.table.columns[p]);
             let column = column.ok_or_else(|| Error::internal("key column is missing from the table"))?;
             let (ty, value) = match source {
-                Source::Parameter(at) => (types.get(*at), params.get(*at)),
-                Source::Literal(ty, value) => (Some(ty), Some(value)),
+                KeyValueSource::Parameter(parameter_index) => {
+                    (types.get(*parameter_index), params.get(*parameter_index))
+                }
+                KeyValueSource::Literal(ty, value) => (Some(ty), Some(value)),
             };
             let (Some(ty), Some(value)) = (ty, value) else { return Err(dml::params::undefined(0)) };
             if value.is_null() {
@@ -168,11 +174,11 @@ impl Plan {
         Ok(Some(key))
     }
 
-    fn candidates(&self, key: &[Value]) -> std::ops::Range<usize> {
+    fn candidate_fragments(&self, key: &[Value]) -> std::ops::Range<usize> {
         match &self.placement {
             Some(positions) => {
                 let values: Vec<&Value> = positions.iter().map(|p| &key[*p]).collect();
-                self.table.place_key(&values).map_or(0..0, |at| at..at + 1)
+                self.table.place_key(&values).map_or(0..0, |fragment_index| fragment_index..fragment_index + 1)
             }
             None => 0..self.table.fragments.len(),
         }
@@ -185,8 +191,9 @@ impl Plan {
         key: Vec<Value>,
     ) -> Result<Option<Row>> {
         let keys = [key];
-        for at in candidates {
-            let mut locked = txn.lock(&self.fragment(at), &keys, LockMode::Exclusive, LockWait::Wait).await?;
+        for fragment_index in candidates {
+            let mut locked =
+                txn.lock(&self.fragment(fragment_index), &keys, LockMode::Exclusive, LockWait::Wait).await?;
             if let Some(row) = locked.pop().and_then(|l| l.row) {
                 return Ok(Some(row));
             }
@@ -204,11 +211,15 @@ impl Update {
         zone: &Zone,
     ) -> Result<Option<Vec<(usize, SiteExpr)>>> {
         let Some(formulas) = &self.formulas else { return Ok(None) };
-        let given = |at: usize| match (types.get(at), params.get(at), self.parameters.get(at)) {
+        let parameter_value = |index: usize| match (types.get(index), params.get(index), self.parameters.get(index)) {
             (Some(from), Some(value), Some(to)) => assign::convert(value.clone(), from, to, zone),
-            _ => Err(dml::params::undefined(at)),
+            _ => Err(dml::params::undefined(index)),
         };
-        let set = self.positions.iter().zip(formulas).map(|(at, formula)| Ok((*at, formula.bind_parameters(&given)?)));
+        let set = self
+            .positions
+            .iter()
+            .zip(formulas)
+            .map(|(index, formula)| Ok((*index, formula.bind_parameters(&parameter_value)?)));
         set.collect::<Result<_>>().map(Some)
     }
 
@@ -225,15 +236,15 @@ impl Update {
         }
         let batch = rows::to_batch(&self.schema, &self.types, std::slice::from_ref(&input))?;
         let mut new = old.clone();
-        for (at, expr) in self.positions.iter().zip(&self.values) {
-            let column = &table.columns[*at];
+        for (position, expr) in self.positions.iter().zip(&self.values) {
+            let column = &table.columns[*position];
             let field = expr.return_field(&self.schema).map_err(crate::read::map_error)?;
             let ty = SqlType::of_field(&field).ok_or_else(|| {
                 Error::unsupported(format!("values of Arrow type {} are not supported", field.data_type()))
             })?;
             let array = expr.evaluate(&batch).and_then(|v| v.into_array(1)).map_err(crate::read::map_error)?;
             let value = rows::value_at(&array, 0, &ty)?;
-            new[*at] = assign::assign(value, &ty, column, zone)?;
+            new[*position] = assign::assign(value, &ty, column, zone)?;
         }
         Ok(new)
     }

@@ -131,7 +131,7 @@ impl AnalyzerRule for UnknownLiterals {
             if let LogicalPlan::Unnest(unnest) = node {
                 return without_keys(unnest);
             }
-            let mut schema = origins::inputs(&node)?;
+            let mut schema = origins::input_schema_with_restored_types(&node)?;
             if let LogicalPlan::TableScan(scan) = &node {
                 schema.merge(&scan.projected_schema);
             }

@@ -33,16 +33,16 @@ fn of_ticks(ticks: u64, random: u128) -> Uuid {
 /// Generates the next UUID.
 pub(crate) fn next() -> Uuid {
     let now = ticks(clock::now());
-    let grown = |last: u64| Some(now.max(last + 1));
+    let advance = |last: u64| Some(now.max(last + 1));
     // The closure always returns `Some`, so the update cannot fail.
-    let last = LAST.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).unwrap_or_else(|last| last);
+    let last = LAST.fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance).unwrap_or_else(|last| last);
     // The low 64 bits of a version 4 UUID are the variant and 62 random bits.
     let random = Uuid::new_v4().as_u128() & u128::from(u64::MAX);
     of_ticks(now.max(last + 1), random)
 }
 
 /// Returns the smallest UUID for a time in microseconds since the Unix epoch.
-pub(crate) fn first_of(micros: i64) -> String {
+pub(crate) fn min_for_time(micros: i64) -> String {
     of_ticks(ticks(micros), 1 << 63).to_string()
 }
 
@@ -51,10 +51,10 @@ pub(crate) fn first_of(micros: i64) -> String {
 pub(crate) fn of_record(topic: &str, record: &Record) -> String {
     // Use FNV-1a, because the hash must be stable across releases.
     let topic = topic.bytes().fold(0x811c_9dc5, |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    let place = u64::from(topic.wrapping_add_signed(record.partition));
+    let partition_hash = u64::from(topic.wrapping_add_signed(record.partition));
     let millis = ticks(record.time) >> FRACTION_BITS;
-    let rest = (1 << 63) | ((place & 0xf_ffff) << 42) | (record.offset.unsigned_abs() & ((1 << 42) - 1));
-    let uuid = of_ticks((millis << FRACTION_BITS) | (place >> 20), rest.into());
+    let rest = (1 << 63) | ((partition_hash & 0xf_ffff) << 42) | (record.offset.unsigned_abs() & ((1 << 42) - 1));
+    let uuid = of_ticks((millis << FRACTION_BITS) | (partition_hash >> 20), rest.into());
     uuid.hyphenated().encode_lower(&mut Uuid::encode_buffer()).to_owned()
 }
 
@@ -72,13 +72,13 @@ mod tests {
     #[test]
     fn uuids_increase_and_encode_their_time() {
         let before = clock::now();
-        let made: Vec<String> = (0..10_000).map(|_| next().to_string()).collect();
-        assert!(made.is_sorted_by(|a, b| a < b));
-        let time = time_of(&made[0]).unwrap_or_default();
+        let uuids: Vec<String> = (0..10_000).map(|_| next().to_string()).collect();
+        assert!(uuids.is_sorted_by(|a, b| a < b));
+        let time = time_of(&uuids[0]).unwrap_or_default();
         assert!((before - 1..=clock::now()).contains(&time), "{time} {before}");
-        assert_eq!(made[0].as_bytes()[14], b'7');
-        assert!(matches!(made[0].as_bytes()[19], b'8'..=b'b'), "{}", made[0]);
-        assert!(first_of(before) < made[0] && first_of(time + 3_600_000_000) > made[9_999]);
+        assert_eq!(uuids[0].as_bytes()[14], b'7');
+        assert!(matches!(uuids[0].as_bytes()[19], b'8'..=b'b'), "{}", uuids[0]);
+        assert!(min_for_time(before) < uuids[0] && min_for_time(time + 3_600_000_000) > uuids[9_999]);
         assert_eq!(time_of("0190163d-8694-739b-aea5-966c26f8ad91"), Some(1_718_360_049_300_225));
         assert_eq!(
             (time_of("00000000-0000-0000-0000-000000000000"), time_of("5b30857f-0bfa-48b5-ac0b-5c64e28078d1")),

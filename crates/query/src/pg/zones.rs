@@ -38,11 +38,11 @@ pub(crate) fn is_zone_dependent(ty: &SqlType) -> bool {
 }
 
 /// Returns true if parsing the text as this type depends on the session's time zone or date order.
-pub(crate) fn is_session_dependent(ty: &SqlType, given: &str) -> bool {
+pub(crate) fn is_session_dependent(ty: &SqlType, input: &str) -> bool {
     match ty {
         SqlType::Array(item) => has_date(item),
-        SqlType::TimestampTz(_) => text::depends_on_time_zone(given) || text::depends_on_date_order(given),
-        ty => has_date(ty) && text::depends_on_date_order(given),
+        SqlType::TimestampTz(_) => text::depends_on_time_zone(input) || text::depends_on_date_order(input),
+        ty => has_date(ty) && text::depends_on_date_order(input),
     }
 }
 
@@ -77,26 +77,27 @@ fn cast_literal(expr: &Expr) -> Option<(SqlType, &str)> {
 /// # Errors
 /// `NotSupported`.
 pub(crate) fn check_definition(expr: &Expr, zone: &Zone) -> Result<()> {
-    let mut found = None;
+    let mut ambiguous_literal = None;
     if *zone != Zone::UTC {
-        let changes = |ty: &SqlType, given: &str| {
-            (!zone.is_utc() && is_zone_dependent(ty) && text::depends_on_time_zone(given))
-                || text::parse_in(ty, given, zone).ok() != text::parse(ty, given).ok()
+        let differs_from_utc = |ty: &SqlType, input: &str| {
+            (!zone.is_utc() && is_zone_dependent(ty) && text::depends_on_time_zone(input))
+                || text::parse_in(ty, input, zone).ok() != text::parse(ty, input).ok()
         };
         let _ = expr.apply(|e| {
-            found = cast_literal(e).filter(|(ty, text)| changes(ty, text)).map(|(ty, text)| (ty, text.to_owned()));
-            Ok(if found.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+            ambiguous_literal =
+                cast_literal(e).filter(|(ty, text)| differs_from_utc(ty, text)).map(|(ty, text)| (ty, text.to_owned()));
+            Ok(if ambiguous_literal.is_some() { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         });
     }
-    let Some((ty, given)) = found else { return Ok(()) };
+    let Some((ty, input)) = ambiguous_literal else { return Ok(()) };
     let unambiguous =
-        text::to_text_in(&ty, &text::parse_in(&ty, &given, zone)?, &zone.clone().with_dates(DateStyle::default()));
-    let problem = if is_zone_dependent(&ty) && text::depends_on_time_zone(&given) {
+        text::to_text_in(&ty, &text::parse_in(&ty, &input, zone)?, &zone.clone().with_dates(DateStyle::default()));
+    let problem = if is_zone_dependent(&ty) && text::depends_on_time_zone(&input) {
         "without a UTC offset"
     } else {
         "with the year last"
     };
-    Err(Error::unsupported(format!("cannot use \"{given}\" {problem} in a stored definition"))
+    Err(Error::unsupported(format!("cannot use \"{input}\" {problem} in a stored definition"))
         .hint(format!("Use '{unambiguous}' instead.")))
 }
 

@@ -4,7 +4,7 @@
 //! Invariant: all catalog commands of a DDL statement are checked before the first one is applied. The match on
 //! commands is exhaustive, so a new kind of command does not compile until it has a privilege rule here.
 
-use super::{Identity, check_administrator, denied, insufficient, kind};
+use super::{Identity, check_administrator, insufficient_privilege, permission_denied, relation_kind};
 use crate::ddl::{DdlStep, relation_name};
 use crate::pg::parse::{Owned, Statement};
 use atoll_model::{
@@ -58,7 +58,7 @@ pub(crate) fn check_steps(steps: &[DdlStep], catalog: &Catalog, identity: &Ident
     }
     // A table rewrite (such as ADD PRIMARY KEY) creates a new table, but is checked as a change to the old one.
     let rewritten_table = commands(steps).find_map(|command| match command {
-        CatalogCommand::TakeAccess { relation, .. } => Some(relation.as_str()),
+        CatalogCommand::CopyAccess { relation, .. } => Some(relation.as_str()),
         _ => None,
     });
     for command in commands(steps) {
@@ -90,7 +90,8 @@ fn commands(steps: &[DdlStep]) -> impl Iterator<Item = &CatalogCommand> {
 /// Rejects dropping the current user or the session user.
 fn check_not_dropping_own_role(command: &CatalogCommand, identity: &Identity) -> Result<()> {
     let CatalogCommand::DropRole { name } = command else { return Ok(()) };
-    let in_use = |which: &str| Err(Error::new(ErrorKind::ObjectInUse, format!("{which} user cannot be dropped")));
+    let in_use =
+        |user_kind: &str| Err(Error::new(ErrorKind::ObjectInUse, format!("{user_kind} user cannot be dropped")));
     match name.as_str() {
         name if name == &*identity.current_user => in_use("current"),
         name if name == &*identity.session_user => in_use("session"),
@@ -108,20 +109,20 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         {
             Ok(())
         }
-        CatalogCommand::CreateBlobs => Err(denied(catalog, BLOBS_TABLE)),
-        CatalogCommand::CreateAnswers => check_administrator(catalog, role, "create a system table"),
+        CatalogCommand::CreateBlobs => Err(permission_denied(catalog, BLOBS_TABLE)),
+        CatalogCommand::CreateResponseTable => check_administrator(catalog, role, "create a system table"),
         CatalogCommand::CreateSite { .. } => check_administrator(catalog, role, "create site"),
         CatalogCommand::AlterSite { .. } => check_administrator(catalog, role, "alter site"),
         CatalogCommand::DropSite { .. } => check_administrator(catalog, role, "drop site"),
         CatalogCommand::BeginMove { .. }
         | CatalogCommand::CancelMove { .. }
-        | CatalogCommand::PromoteCopy { .. }
-        | CatalogCommand::SetBehind { .. }
-        | CatalogCommand::LoseSite { .. }
-        | CatalogCommand::RebuildCopy { .. }
+        | CatalogCommand::PromoteReplica { .. }
+        | CatalogCommand::MarkSiteStale { .. }
+        | CatalogCommand::MarkSiteDataLost { .. }
+        | CatalogCommand::RebuildReplica { .. }
         | CatalogCommand::AcceptLoss { .. }
         | CatalogCommand::Rejoin { .. } => check_administrator(catalog, role, "move a fragment"),
-        CatalogCommand::Succession { .. } => check_administrator(catalog, role, "split a fragment"),
+        CatalogCommand::Repartition { .. } => check_administrator(catalog, role, "split a fragment"),
         CatalogCommand::CreateTable(new) => check_create_table(new, catalog, role),
         CatalogCommand::CreateFragment { table, fragment } => {
             if fragment.adopted.is_some() {
@@ -180,17 +181,19 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
             // An overlapping endpoint could intercept requests to another role's endpoint.
             let others = catalog.endpoints.values().filter(|other| other.definition.overlaps(definition));
             match others.into_iter().find(|other| !catalog.has_privileges_of_role(role, catalog.owner_of(other.id))) {
-                Some(other) if other.definition.path != definition.path || *replace => Err(insufficient(format!(
-                    "must be owner of endpoint {}, which matches some of the same requests",
-                    other.definition.name()
-                ))),
+                Some(other) if other.definition.path != definition.path || *replace => {
+                    Err(insufficient_privilege(format!(
+                        "must be owner of endpoint {}, which matches some of the same requests",
+                        other.definition.name()
+                    )))
+                }
                 _ => Ok(()),
             }
         }
         CatalogCommand::DropEndpoint { name } => check_owner(catalog, role, name),
         // The topic would be read and written with the site's credentials.
         CatalogCommand::CreateTopic { broker: Some(_), .. } if !catalog.is_superuser(role) => {
-            Err(insufficient("must be superuser to create a topic on a broker"))
+            Err(insufficient_privilege("must be superuser to create a topic on a broker"))
         }
         CatalogCommand::CreateTopic { table, .. } | CatalogCommand::CreateMaterialized { table, .. } => {
             check_create_table(table, catalog, role)
@@ -211,10 +214,10 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         CatalogCommand::CreateRole { name, attributes } => {
             check_create_role_attribute(catalog, role, "create role")?;
             if attributes.superuser == Some(true) {
-                return Err(insufficient("must be superuser to create superusers"));
+                return Err(insufficient_privilege("must be superuser to create superusers"));
             }
             if name == atoll_model::ADMIN_ROLE {
-                return Err(insufficient(format!("must be superuser to create role \"{name}\"")));
+                return Err(insufficient_privilege(format!("must be superuser to create role \"{name}\"")));
             }
             Ok(())
         }
@@ -222,7 +225,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         CatalogCommand::DropRole { name } => {
             check_create_role_attribute(catalog, role, "drop role")?;
             if catalog.is_superuser(name) {
-                return Err(insufficient("must be superuser to drop superusers"));
+                return Err(insufficient_privilege("must be superuser to drop superusers"));
             }
             if catalog.may_become_administrator(name) {
                 return Err(superuser_required("drop", name));
@@ -238,20 +241,20 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
                 return Ok(());
             }
             if !catalog.is_member(role, owner) {
-                return Err(insufficient(format!("must be member of role \"{owner}\"")));
+                return Err(insufficient_privilege(format!("must be member of role \"{owner}\"")));
             }
             check_schema_create(catalog, owner)
         }
         // Adding a primary key creates an index, so `TakeAccess` also requires CREATE on the schema.
         CatalogCommand::ReplaceTable { from, .. } => check_owner(catalog, role, from),
-        CatalogCommand::TakeAccess { relation: _, from } => {
+        CatalogCommand::CopyAccess { relation: _, from } => {
             check_owner(catalog, role, from)?;
             check_schema_create(catalog, role)
         }
         CatalogCommand::ReassignOwned { from, to } => {
             for other in [from, to] {
                 if !catalog.has_privileges_of_role(role, other) {
-                    return Err(insufficient("permission denied to reassign objects"));
+                    return Err(insufficient_privilege("permission denied to reassign objects"));
                 }
             }
             Ok(())
@@ -260,7 +263,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
             if catalog.has_privileges_of_role(role, target) {
                 Ok(())
             } else {
-                Err(insufficient("permission denied to drop objects"))
+                Err(insufficient_privilege("permission denied to drop objects"))
             }
         }
         CatalogCommand::Grant(grant) | CatalogCommand::Revoke { from: grant, .. } => {
@@ -283,8 +286,8 @@ fn check_grantor(grant: &Grant, catalog: &Catalog, role: &str) -> Result<()> {
         return Ok(());
     }
     Err(match grant.relation.as_deref() {
-        Some(name) => denied(catalog, name),
-        None => insufficient("permission denied for schema public"),
+        Some(name) => permission_denied(catalog, name),
+        None => insufficient_privilege("permission denied for schema public"),
     })
 }
 
@@ -296,7 +299,7 @@ fn check_create_table(new: &NewTable, catalog: &Catalog, role: &str) -> Result<(
     let derived = match &new.fragmentation {
         NewFragmentation::Derived { parent, .. } => Some(parent),
         NewFragmentation::Default
-        | NewFragmentation::Copies
+        | NewFragmentation::Replicated
         | NewFragmentation::List(_)
         | NewFragmentation::Range(_)
         | NewFragmentation::Hash(_) => None,
@@ -312,20 +315,21 @@ fn check_create_role_attribute(catalog: &Catalog, role: &str, action: &str) -> R
     if catalog.is_superuser(role) || catalog.roles.get(role).is_some_and(|r| r.create_role) {
         return Ok(());
     }
-    Err(insufficient(format!("permission denied to {action}")).hint("The role must have the CREATEROLE attribute."))
+    Err(insufficient_privilege(format!("permission denied to {action}"))
+        .hint("The role must have the CREATEROLE attribute."))
 }
 
 fn check_alter_role(name: &str, attributes: &RoleChange, catalog: &Catalog, role: &str) -> Result<()> {
-    let own_password =
+    let changes_only_own_password =
         name == role && *attributes == RoleChange { password: attributes.password.clone(), ..RoleChange::default() };
-    if own_password || catalog.is_superuser(role) {
+    if changes_only_own_password || catalog.is_superuser(role) {
         return Ok(());
     }
     if !catalog.roles.contains_key(name) {
         return Ok(());
     }
     if catalog.is_superuser(name) || attributes.superuser.is_some() {
-        return Err(insufficient("must be superuser to alter superuser roles or change superuser attribute"));
+        return Err(insufficient_privilege("must be superuser to alter superuser roles or change superuser attribute"));
     }
     if catalog.may_become_administrator(name) {
         return Err(superuser_required("alter", name));
@@ -333,14 +337,14 @@ fn check_alter_role(name: &str, attributes: &RoleChange, catalog: &Catalog, role
     if catalog.roles.get(role).is_some_and(|r| r.create_role) {
         return Ok(());
     }
-    Err(insufficient("permission denied")
+    Err(insufficient_privilege("permission denied")
         .hint("The role must have the CREATEROLE attribute. Any role can change its own password."))
 }
 
 /// Returns the error for a target role that CREATEROLE is not sufficient to manage. This is stricter than PostgreSQL
 /// 15, where CREATEROLE can alter and grant members of superuser roles, and so escalate to superuser.
 fn superuser_required(action: &str, role: &str) -> Error {
-    insufficient(format!("must be superuser to {action} role \"{role}\"")).detail(format!(
+    insufficient_privilege(format!("must be superuser to {action} role \"{role}\"")).detail(format!(
         "The role is {0}, a member of that role, or a member of a superuser role.",
         atoll_model::ADMIN_ROLE
     ))
@@ -350,13 +354,14 @@ fn superuser_required(action: &str, role: &str) -> Error {
 /// administer the cluster, which requires ADMIN OPTION or a superuser.
 fn check_grant_membership(granted: &str, catalog: &Catalog, role: &str) -> Result<()> {
     if catalog.is_superuser(granted) && !catalog.is_superuser(role) {
-        return Err(insufficient("must be superuser to alter superusers"));
+        return Err(insufficient_privilege("must be superuser to alter superusers"));
     }
-    let manages = catalog.roles.get(role).is_some_and(|r| r.create_role) && !catalog.may_become_administrator(granted);
-    if manages || !catalog.roles.contains_key(granted) || catalog.can_grant_membership(role, granted) {
+    let may_manage =
+        catalog.roles.get(role).is_some_and(|r| r.create_role) && !catalog.may_become_administrator(granted);
+    if may_manage || !catalog.roles.contains_key(granted) || catalog.can_grant_membership(role, granted) {
         return Ok(());
     }
-    Err(insufficient(format!("must have admin option on role \"{granted}\"")))
+    Err(insufficient_privilege(format!("must have admin option on role \"{granted}\"")))
 }
 
 /// Checks that `role` has the CREATE privilege on schema `public`.
@@ -364,7 +369,7 @@ fn check_schema_create(catalog: &Catalog, role: &str) -> Result<()> {
     if catalog.privileges_of(role, Securable::Schema).contains(Privileges::CREATE) {
         return Ok(());
     }
-    Err(insufficient("permission denied for schema public").hint(format!(
+    Err(insufficient_privilege("permission denied for schema public").hint(format!(
         "A superuser can run GRANT CREATE ON SCHEMA public TO {}.",
         crate::pg::functions::definitions::quote_ident(role)
     )))
@@ -373,7 +378,7 @@ fn check_schema_create(catalog: &Catalog, role: &str) -> Result<()> {
 fn check_privileges(catalog: &Catalog, role: &str, relation: &str, required: Privileges) -> Result<()> {
     match catalog.secured_relation(relation) {
         Some(id) if !catalog.privileges_of(role, Securable::Relation(id)).contains(required) => {
-            Err(denied(catalog, relation))
+            Err(permission_denied(catalog, relation))
         }
         _ => Ok(()),
     }
@@ -383,7 +388,8 @@ fn check_privileges(catalog: &Catalog, role: &str, relation: &str, required: Pri
 fn check_owner(catalog: &Catalog, role: &str, relation: &str) -> Result<()> {
     match catalog.secured_relation(relation) {
         Some(id) if !catalog.has_privileges_of_role(role, catalog.owner_of(id)) => {
-            Err(insufficient(format!("must be owner of {} {relation}", kind(catalog, relation))).table(relation))
+            Err(insufficient_privilege(format!("must be owner of {} {relation}", relation_kind(catalog, relation)))
+                .table(relation))
         }
         _ => Ok(()),
     }
@@ -392,8 +398,8 @@ fn check_owner(catalog: &Catalog, role: &str, relation: &str) -> Result<()> {
 /// Checks that `role` has the privileges of the consumer's owner, if the consumer exists.
 fn check_consumer_owner(catalog: &Catalog, role: &str, name: &str) -> Result<()> {
     match catalog.consumer(name) {
-        Some(consumer) if !catalog.has_privileges_of_role(role, catalog.owner_of(consumer.waiting)) => {
-            Err(insufficient(format!("must be owner of consumer {name}")))
+        Some(consumer) if !catalog.has_privileges_of_role(role, catalog.owner_of(consumer.queue_table)) => {
+            Err(insufficient_privilege(format!("must be owner of consumer {name}")))
         }
         _ => Ok(()),
     }
@@ -404,6 +410,7 @@ fn owned_sequences<'c>(catalog: &'c Catalog, table: &str) -> impl Iterator<Item 
         Some(NamedObject::Table(id)) => Some(*id),
         _ => None,
     };
-    let target = move |s: &&std::sync::Arc<atoll_model::Sequence>| s.owned_by.is_some_and(|(t, _)| Some(t) == table);
-    catalog.sequences.values().filter(target).map(|s| s.name.as_str())
+    let is_owned_by_table =
+        move |s: &&std::sync::Arc<atoll_model::Sequence>| s.owned_by.is_some_and(|(t, _)| Some(t) == table);
+    catalog.sequences.values().filter(is_owned_by_table).map(|s| s.name.as_str())
 }

@@ -17,7 +17,7 @@ use datafusion::sql::sqlparser::ast::{AlterTableOperation, Owner, Statement as A
 /// Fails if the statement is invalid, or names an object or role that does not exist.
 pub(crate) fn bind(statement: &Statement, catalog: &Catalog, identity: &Identity) -> Result<Option<BoundDdl>> {
     Ok(Some(match statement {
-        Statement::Grant(grant) if names_blobs(&grant.on) && catalog.table(BLOBS_TABLE).is_none() => {
+        Statement::Grant(grant) if targets_blob_table(&grant.on) && catalog.table(BLOBS_TABLE).is_none() => {
             let mut bound = bind_privileges(grant, &catalog.apply(&CatalogCommand::CreateBlobs)?, identity)?;
             bound.steps.insert(0, DdlStep::Apply(CatalogCommand::CreateBlobs));
             bound
@@ -99,7 +99,7 @@ fn bind_set_owner(name: &str, kind: Owned, if_exists: bool, owner: &str, catalog
         Owned::Endpoint => ("ALTER ENDPOINT", "endpoint", catalog.endpoint(name).is_some()),
     };
     if !kind_matches {
-        let missing = match (kind, object) {
+        let not_found_error = match (kind, object) {
             (Owned::Consumer | Owned::Endpoint, _) => {
                 Error::new(ErrorKind::UndefinedObject, format!("{kind_name} {name} does not exist"))
             }
@@ -109,14 +109,14 @@ fn bind_set_owner(name: &str, kind: Owned, if_exists: bool, owner: &str, catalog
             }
         };
         return if if_exists {
-            Ok(BoundDdl::skipped(tag, "00000", format!("{}, skipping", missing.message())))
+            Ok(BoundDdl::skipped(tag, "00000", format!("{}, skipping", not_found_error.message())))
         } else {
-            Err(missing)
+            Err(not_found_error)
         };
     }
     // A consumer's owner is the owner of its tables.
     let relations = match consumer {
-        Some(consumer) => vec![consumer.definition.waiting(), consumer.definition.rejected()],
+        Some(consumer) => vec![consumer.definition.queue_table_name(), consumer.definition.dead_letter_table_name()],
         None => vec![name.to_owned()],
     };
     let mut bound = BoundDdl::empty(tag);
@@ -190,8 +190,8 @@ fn bind_privileges(grant: &GrantPrivileges, catalog: &Catalog, identity: &Identi
         return bind_database_grant(grant, bound);
     }
     for object in resolve_targets(&grant.on, catalog)? {
-        let possible = catalog.applicable_privileges(object.securable);
-        let requested = requested_privileges(grant, possible, &object)?;
+        let valid_privileges = catalog.applicable_privileges(object.securable);
+        let requested = requested_privileges(grant, valid_privileges, &object)?;
         if object.securable == Securable::Schema && revoke && requested.contains(Privileges::USAGE) {
             return Err(Error::unsupported("revoking USAGE on schema public is not supported")
                 .hint("Use REVOKE CREATE ON SCHEMA public, or revoke privileges on the objects in the schema."));
@@ -200,7 +200,7 @@ fn bind_privileges(grant: &GrantPrivileges, catalog: &Catalog, identity: &Identi
         let granted = requested.intersection(grantable);
         let name = object.relation.as_deref().unwrap_or("public");
         if grantable.is_empty() && catalog.privileges_of(&identity.current_user, object.securable).is_empty() {
-            return Err(super::insufficient(format!("permission denied for {} {name}", object.kind)));
+            return Err(super::insufficient_privilege(format!("permission denied for {} {name}", object.kind)));
         }
         // ALL means all privileges that the grantor may grant.
         if granted.is_empty() || (granted != requested && !is_all(grant)) {
@@ -227,20 +227,24 @@ fn bind_privileges(grant: &GrantPrivileges, catalog: &Catalog, identity: &Identi
 }
 
 fn is_all(grant: &GrantPrivileges) -> bool {
-    matches!(grant.privileges.as_slice(), [one] if one == "ALL")
+    matches!(grant.privileges.as_slice(), [privilege] if privilege == "ALL")
 }
 
 /// Returns the privileges that the statement names. Fails if one does not apply to the object.
-fn requested_privileges(grant: &GrantPrivileges, possible: Privileges, object: &GrantTarget) -> Result<Privileges> {
+fn requested_privileges(
+    grant: &GrantPrivileges,
+    valid_privileges: Privileges,
+    object: &GrantTarget,
+) -> Result<Privileges> {
     if is_all(grant) {
-        return Ok(possible);
+        return Ok(valid_privileges);
     }
     let mut requested = Privileges::NONE;
     for name in &grant.privileges {
         let privilege = Privileges::from_name(name).ok_or_else(|| {
             Error::new(ErrorKind::Syntax, format!("unrecognized privilege type \"{}\"", name.to_lowercase()))
         })?;
-        if !possible.contains(privilege) {
+        if !valid_privileges.contains(privilege) {
             let kind = if object.kind == "view" { "table" } else { object.kind };
             let kind = if kind == "table" { "relation" } else { kind };
             return Err(Error::new(ErrorKind::InvalidGrant, format!("invalid privilege type {name} for {kind}")));
@@ -262,7 +266,7 @@ ON SCHEMA public.",
     ))
 }
 
-fn names_blobs(on: &GrantObjects) -> bool {
+fn targets_blob_table(on: &GrantObjects) -> bool {
     matches!(on, GrantObjects::Relations(names) if names.iter().any(|name| name == BLOBS_TABLE))
 }
 
@@ -290,9 +294,9 @@ fn resolve_targets(on: &GrantObjects, catalog: &Catalog) -> Result<Vec<GrantTarg
         }
         GrantObjects::Relations(names) | GrantObjects::Sequences(names) => {
             let sequences = matches!(on, GrantObjects::Sequences(_));
-            let mut found = vec![];
+            let mut targets = vec![];
             for name in names {
-                found.push(match catalog.names.get(name) {
+                targets.push(match catalog.names.get(name) {
                     Some(NamedObject::Sequence(id)) => relation(name, "sequence", *id),
                     Some(_) if sequences => {
                         return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a sequence")));
@@ -310,7 +314,7 @@ fn resolve_targets(on: &GrantObjects, catalog: &Catalog) -> Result<Vec<GrantTarg
                     Some(NamedObject::Endpoint(_)) | None => return Err(ddl::undefined_table(name)),
                 });
             }
-            found
+            targets
         }
     })
 }

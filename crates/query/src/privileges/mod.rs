@@ -59,9 +59,9 @@ pub(crate) struct AuthorizationContext {
 
 impl AuthorizationContext {
     /// Creates the context from the transaction's catalog and the latest committed one.
-    pub(crate) fn new(snapshot: Arc<Catalog>, newest: Arc<Catalog>) -> Self {
+    pub(crate) fn new(snapshot: Arc<Catalog>, latest: Arc<Catalog>) -> Self {
         // A transaction that changes the catalog holds its lock, so no newer catalog can be committed.
-        let current = if newest.version < snapshot.version { snapshot.clone() } else { newest };
+        let current = if latest.version < snapshot.version { snapshot.clone() } else { latest };
         AuthorizationContext { snapshot, current }
     }
 
@@ -90,9 +90,9 @@ pub(crate) struct SuperuserCache(Option<(AuthorizationContext, Arc<str>, bool)>)
 impl SuperuserCache {
     /// Returns true if the role may run any statement.
     pub(crate) fn skips_checks(&mut self, context: &AuthorizationContext, role: &Arc<str>) -> bool {
-        if let Some((cached, of, skips_checks)) = &self.0
+        if let Some((cached, cached_role, skips_checks)) = &self.0
             && cached.is_same(context)
-            && Arc::ptr_eq(of, role)
+            && Arc::ptr_eq(cached_role, role)
         {
             return *skips_checks;
         }
@@ -136,7 +136,7 @@ fn check(statement: &Statement, context: &AuthorizationContext, role: &str) -> R
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-pub(crate) fn may_read(query: &str, context: &AuthorizationContext, role: &str) -> Result<()> {
+pub(crate) fn check_read_access(query: &str, context: &AuthorizationContext, role: &str) -> Result<()> {
     check(&Statement::Sql(Box::new(crate::pg::parse_one(query)?)), context, role)
 }
 
@@ -149,13 +149,13 @@ fn check_requirements(
     let catalog = &*context.snapshot;
     for need in needs {
         let Some(id) = catalog.secured_relation(&need.relation) else { continue };
-        let has = context.catalog_for(id).privileges_of(role, Securable::Relation(id));
-        let enough = match need.wanted {
-            Wanted::All(wanted) => has.contains(wanted),
-            Wanted::AnyOf(wanted) => !has.intersection(wanted).is_empty(),
+        let granted = context.catalog_for(id).privileges_of(role, Securable::Relation(id));
+        let is_satisfied = match need.wanted {
+            Wanted::All(required) => granted.contains(required),
+            Wanted::AnyOf(required) => !granted.intersection(required).is_empty(),
         };
-        if !enough {
-            return Err(denied(catalog, &need.relation));
+        if !is_satisfied {
+            return Err(permission_denied(catalog, &need.relation));
         }
         // A view's query is checked as its owner. Each view needs only one check, because it has one owner.
         if let Some(view) = catalog.views.get(&id)
@@ -169,7 +169,7 @@ fn check_requirements(
 }
 
 /// Returns PostgreSQL's name for the kind of a relation, for use in messages.
-fn kind(catalog: &Catalog, relation: &str) -> &'static str {
+fn relation_kind(catalog: &Catalog, relation: &str) -> &'static str {
     match catalog.names.get(relation) {
         Some(NamedObject::View(_)) => "view",
         Some(NamedObject::Sequence(_)) => "sequence",
@@ -180,11 +180,12 @@ fn kind(catalog: &Catalog, relation: &str) -> &'static str {
 }
 
 /// Builds an error such as `permission denied for table t`.
-fn denied(catalog: &Catalog, relation: &str) -> Error {
-    insufficient(format!("permission denied for {} {relation}", kind(catalog, relation))).table(relation)
+fn permission_denied(catalog: &Catalog, relation: &str) -> Error {
+    insufficient_privilege(format!("permission denied for {} {relation}", relation_kind(catalog, relation)))
+        .table(relation)
 }
 
-fn insufficient(message: impl Into<String>) -> Error {
+fn insufficient_privilege(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::InsufficientPrivilege, message.into())
 }
 
@@ -192,7 +193,7 @@ fn insufficient(message: impl Into<String>) -> Error {
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-pub(crate) fn may_use_sequence(
+pub(crate) fn check_sequence_access(
     context: &AuthorizationContext,
     role: &str,
     sequence: &atoll_model::Sequence,
@@ -200,7 +201,7 @@ pub(crate) fn may_use_sequence(
 ) -> Result<()> {
     let catalog = context.catalog_for(sequence.id);
     if catalog.privileges_of(role, Securable::Relation(sequence.id)).intersection(any_of).is_empty() {
-        return Err(denied(catalog, &sequence.name));
+        return Err(permission_denied(catalog, &sequence.name));
     }
     Ok(())
 }
@@ -213,7 +214,7 @@ pub(crate) fn check_administrator(catalog: &Catalog, role: &str, action: &str) -
     if catalog.is_administrator(role) {
         return Ok(());
     }
-    Err(insufficient(format!("permission denied to {action}"))
+    Err(insufficient_privilege(format!("permission denied to {action}"))
         .hint(format!("Only superusers and members of role {} may perform this operation.", atoll_model::ADMIN_ROLE)))
 }
 

@@ -13,7 +13,9 @@ fn format_entry(entry: &AccessEntry) -> String {
     let letters: String = entry
         .privileges
         .iter()
-        .flat_map(|(one, letter, _)| std::iter::once(letter).chain(entry.grantable.contains(one).then_some('*')))
+        .flat_map(|(privilege, letter, _)| {
+            std::iter::once(letter).chain(entry.grantable.contains(privilege).then_some('*'))
+        })
         .collect();
     format!("{}={letters}/{}", entry.grantee.as_deref().map(quoted).unwrap_or_default(), quoted(&entry.grantor))
 }
@@ -35,13 +37,13 @@ pub(crate) fn has_any(
     catalog: &Catalog,
     role: Option<&str>,
     object: Securable,
-    possible: Privileges,
+    valid_privileges: Privileges,
     text: &str,
 ) -> Result<bool> {
     let mut any = false;
-    for (privilege, option) in parse_privileges(possible, text)? {
+    for (privilege, with_grant_option) in parse_privileges(valid_privileges, text)? {
         let role = role.unwrap_or_default();
-        any |= if option {
+        any |= if with_grant_option {
             catalog.grantor_for(role, object, privilege).1.contains(privilege)
         } else {
             catalog.privileges_of(role, object).contains(privilege)
@@ -54,18 +56,22 @@ pub(crate) fn has_any(
 ///
 /// # Errors
 /// `InvalidParameterValue`.
-pub(crate) fn parse_privileges(possible: Privileges, text: &str) -> Result<Vec<(Privileges, bool)>> {
+pub(crate) fn parse_privileges(valid_privileges: Privileges, text: &str) -> Result<Vec<(Privileges, bool)>> {
     text.split(',')
         .map(|word| {
             let word = word.trim().to_ascii_uppercase();
-            let (name, option) = match word.strip_suffix(" WITH GRANT OPTION") {
+            let (name, with_grant_option) = match word.strip_suffix(" WITH GRANT OPTION") {
                 Some(name) => (name.trim(), true),
                 None => (word.as_str(), false),
             };
-            let found = Privileges::from_name(name).filter(|p| possible.contains(*p));
-            found.map(|p| (p, option)).ok_or_else(|| {
-                let shown = text.split(',').find(|w| w.trim().to_ascii_uppercase() == word).unwrap_or(text).trim();
-                Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized privilege type: \"{shown}\""))
+            let privilege = Privileges::from_name(name).filter(|p| valid_privileges.contains(*p));
+            privilege.map(|p| (p, with_grant_option)).ok_or_else(|| {
+                let original_word =
+                    text.split(',').find(|w| w.trim().to_ascii_uppercase() == word).unwrap_or(text).trim();
+                Error::new(
+                    ErrorKind::InvalidParameterValue,
+                    format!("unrecognized privilege type: \"{original_word}\""),
+                )
             })
         })
         .collect()

@@ -45,19 +45,19 @@ impl AccessPath {
         }
         for index in &table.indexes {
             let Some(access) = Self::for_key(&index.columns, Some(index.id), domains) else { continue };
-            let complete = index.unique && access.equality_columns == index.columns.len();
+            let is_unique_match = index.unique && access.equality_columns == index.columns.len();
             let bounded_both_sides =
                 access.ranges.iter().all(|r| r.lower != Bound::Unbounded && r.upper != Bound::Unbounded);
-            let better = complete
+            let better = is_unique_match
                 || rows >= MIN_ROWS_FOR_INDEX
                     && (access.equality_columns > best.equality_columns
                         || (access.equality_columns == best.equality_columns
                             && bounded_both_sides
                             && !best.is_bounded()));
             if better {
-                best = AccessPath { unique: complete, ..access };
+                best = AccessPath { unique: is_unique_match, ..access };
             }
-            if complete {
+            if is_unique_match {
                 break;
             }
         }
@@ -74,7 +74,7 @@ impl AccessPath {
     pub(crate) fn for_key(columns: &[ColumnId], index: Option<IndexId>, domains: &Domains) -> Option<Self> {
         let mut prefixes: Vec<Vec<Value>> = vec![vec![]];
         let mut equality_columns = 0;
-        let mut last = None;
+        let mut trailing_range = None;
         for column in columns {
             match domains.iter().find(|(c, _)| c == column).map(|(_, d)| d) {
                 Some(Domain::Values(values))
@@ -89,25 +89,25 @@ impl AccessPath {
                     equality_columns += 1;
                 }
                 Some(Domain::Range(lower, upper)) if *lower != Bound::Unbounded || *upper != Bound::Unbounded => {
-                    last = Some((lower, upper));
+                    trailing_range = Some((lower, upper));
                     break;
                 }
                 _ => break,
             }
         }
-        if equality_columns == 0 && last.is_none() {
+        if equality_columns == 0 && trailing_range.is_none() {
             return None;
         }
         let extend = |prefix: &[Value], bound: &Bound<Value>| {
-            let with = |v: &Value| prefix.iter().cloned().chain([v.clone()]).collect::<Vec<_>>();
+            let with_suffix = |v: &Value| prefix.iter().cloned().chain([v.clone()]).collect::<Vec<_>>();
             match bound {
-                Bound::Included(v) => Bound::Included(with(v)),
-                Bound::Excluded(v) => Bound::Excluded(with(v)),
+                Bound::Included(v) => Bound::Included(with_suffix(v)),
+                Bound::Excluded(v) => Bound::Excluded(with_suffix(v)),
                 Bound::Unbounded if prefix.is_empty() => Bound::Unbounded,
                 Bound::Unbounded => Bound::Included(prefix.to_vec()),
             }
         };
-        let ranges = match last {
+        let ranges = match trailing_range {
             None => prefixes.into_iter().map(KeyRange::prefix).collect(),
             Some((lower, upper)) => {
                 prefixes.iter().map(|p| KeyRange { lower: extend(p, lower), upper: extend(p, upper) }).collect()

@@ -26,7 +26,7 @@ pub struct FilterColumns {
 impl FilterColumns {
     /// Collects the filter columns of each table scan in an optimized plan.
     pub(crate) fn collect_from_plan(plan: &LogicalPlan) -> Vec<FilterColumns> {
-        let mut all = vec![];
+        let mut filter_columns = vec![];
         // The traversal cannot fail, because the closure never does.
         let _ = plan.apply_with_subqueries(|node| {
             if let LogicalPlan::TableScan(scan) = node
@@ -39,14 +39,14 @@ impl FilterColumns {
                     Expr::InList(list) if !list.negated => column_of(table, &list.expr),
                     _ => None,
                 });
-                let mut columns: Vec<ColumnId> = compared.map(|at| table.columns[at].id).collect();
+                let mut columns: Vec<ColumnId> = compared.map(|position| table.columns[position].id).collect();
                 columns.sort_unstable();
                 columns.dedup();
-                all.extend((!columns.is_empty()).then_some(FilterColumns { table: table.id, columns }));
+                filter_columns.extend((!columns.is_empty()).then_some(FilterColumns { table: table.id, columns }));
             }
             Ok(TreeNodeRecursion::Continue)
         });
-        all
+        filter_columns
     }
 
     /// Returns a CREATE INDEX statement that would help a query returning `rows` rows. Returns `None` if a suitable
@@ -54,13 +54,18 @@ impl FilterColumns {
     pub(crate) fn suggest_index(&self, rows: u64, catalog: &Catalog, cluster: &dyn Cluster) -> Option<String> {
         let table = catalog.tables.get(&self.table).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA))?;
         let mut index_keys = table.indexes.iter().map(|index| &index.columns).chain([&table.key]);
-        let has_index = index_keys.any(|order| order.first().is_some_and(|first| self.columns.contains(first)));
-        let all: u64 = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id).rows).sum();
+        let has_index =
+            index_keys.any(|key_columns| key_columns.first().is_some_and(|first| self.columns.contains(first)));
+        let table_rows: u64 =
+            table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id).rows).sum();
         // Skip the list fragmentation column, because fragment pruning already uses it.
         let is_not_list_key = |id: &&ColumnId| table.fragmentation != atoll_model::Fragmentation::List(**id);
         let positions = self.columns.iter().filter(is_not_list_key).filter_map(|id| table.position(*id));
-        let columns: Vec<_> = positions.map(|at| quote_ident(&table.columns[at].name)).collect();
-        let helps = !has_index && !columns.is_empty() && all >= MIN_TABLE_ROWS && rows <= all / MIN_ROWS_PER_RESULT;
+        let columns: Vec<_> = positions.map(|position| quote_ident(&table.columns[position].name)).collect();
+        let helps = !has_index
+            && !columns.is_empty()
+            && table_rows >= MIN_TABLE_ROWS
+            && rows <= table_rows / MIN_ROWS_PER_RESULT;
         helps.then(|| format!("CREATE INDEX ON {} ({})", quote_ident(&table.name), columns.join(", ")))
     }
 }

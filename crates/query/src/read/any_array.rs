@@ -50,7 +50,7 @@ fn correct_condition(expr: Expr) -> Result<Transformed<Expr>> {
         let corrected = if array_of(&expr).is_some() { expr.map_children(correct_value) } else { correct_value(expr) }?;
         Ok(Transformed::new(corrected.data, corrected.transformed, TreeNodeRecursion::Jump))
     })
-    .map(|done| Transformed::new(done.data, done.transformed, TreeNodeRecursion::Continue))
+    .map(|result| Transformed::new(result.data, result.transformed, TreeNodeRecursion::Continue))
 }
 
 fn correct_value(expr: Expr) -> Result<Transformed<Expr>> {
@@ -108,26 +108,26 @@ impl ScalarUDFImpl for AnyResult {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let [found, array] = args.args.as_slice() else { return internal_err!("ANY needs two arguments") };
+        let [matched, array] = args.args.as_slice() else { return internal_err!("ANY needs two arguments") };
         if array.data_type().is_null() {
             return Ok(ColumnarValue::Scalar(ScalarValue::Boolean(None)));
         }
         // A constant array can be large, so it is examined once and not repeated for each row.
         let is_constant = matches!(array, ColumnarValue::Scalar(_));
-        let is_scalar = is_constant && matches!(found, ColumnarValue::Scalar(_));
-        let found = found.to_array(if is_scalar { 1 } else { args.number_rows })?;
+        let is_scalar = is_constant && matches!(matched, ColumnarValue::Scalar(_));
+        let matched = matched.to_array(if is_scalar { 1 } else { args.number_rows })?;
         let lists = array.to_array(if is_constant { 1 } else { args.number_rows })?;
-        let (Some(found), Some(lists)) = (found.as_boolean_opt(), lists.as_list_opt::<i32>()) else {
+        let (Some(matched), Some(lists)) = (matched.as_boolean_opt(), lists.as_list_opt::<i32>()) else {
             return internal_err!("ANY over a value of type {}", array.data_type());
         };
-        let constant = is_constant.then(|| Elements::of(lists, 0));
-        let corrected: BooleanArray = found
+        let constant = is_constant.then(|| ArrayNullness::of(lists, 0));
+        let corrected: BooleanArray = matched
             .iter()
             .enumerate()
-            .map(|(row, found)| match constant.unwrap_or_else(|| Elements::of(lists, row)) {
-                Elements::Empty => Some(false),
-                Elements::NoNulls => found,
-                Elements::HasNull => found.filter(|found| *found),
+            .map(|(row, matched)| match constant.unwrap_or_else(|| ArrayNullness::of(lists, row)) {
+                ArrayNullness::Empty => Some(false),
+                ArrayNullness::NoNulls => matched,
+                ArrayNullness::HasNull => matched.filter(|matched| *matched),
             })
             .collect();
         Ok(if is_scalar {
@@ -140,7 +140,7 @@ impl ScalarUDFImpl for AnyResult {
 
 /// Classification of an array by emptiness and NULLs.
 #[derive(Clone, Copy)]
-enum Elements {
+enum ArrayNullness {
     Empty,
     /// At least one element, and no NULL.
     NoNulls,
@@ -148,16 +148,16 @@ enum Elements {
     HasNull,
 }
 
-impl Elements {
+impl ArrayNullness {
     fn of(lists: &ListArray, row: usize) -> Self {
         if lists.is_null(row) {
-            Elements::HasNull
+            ArrayNullness::HasNull
         } else if lists.value_length(row) == 0 {
-            Elements::Empty
+            ArrayNullness::Empty
         } else if lists.value(row).logical_null_count() > 0 {
-            Elements::HasNull
+            ArrayNullness::HasNull
         } else {
-            Elements::NoNulls
+            ArrayNullness::NoNulls
         }
     }
 }

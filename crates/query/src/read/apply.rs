@@ -62,8 +62,8 @@ pub(super) enum ApplyKind {
 }
 
 /// Returns the struct field name for the subquery column at the given position.
-pub(super) fn field_name(at: usize) -> String {
-    format!("c{at}")
+pub(super) fn field_name(index: usize) -> String {
+    format!("c{index}")
 }
 
 /// A subquery wrapped as a function of the outer values that it references.
@@ -244,13 +244,15 @@ impl Apply {
             ApplyKind::Scalar => ScalarValue::try_from_array(values, 0)?.cast_to(ty)?,
             ApplyKind::Array => SingleRowListArrayBuilder::new(values.clone()).build_list_scalar().cast_to(ty)?,
             ApplyKind::Rows { or_null } => {
-                let none = or_null && values.is_empty();
-                let rows = if none { new_null_array(values.data_type(), 1) } else { values.clone() };
+                let needs_null_row = or_null && values.is_empty();
+                let rows = if needs_null_row { new_null_array(values.data_type(), 1) } else { values.clone() };
                 let item = Field::new_list_field(rows.data_type().clone(), true);
                 SingleRowListArrayBuilder::new(rows).with_field(&item).build_list_scalar()
             }
             ApplyKind::Exists { negated } => ScalarValue::Boolean(Some(values.is_empty() == negated)),
-            ApplyKind::In { negated } => ScalarValue::Boolean(evaluate_in(values, left)?.map(|found| found != negated)),
+            ApplyKind::In { negated } => {
+                ScalarValue::Boolean(evaluate_in(values, left)?.map(|is_member| is_member != negated))
+            }
         })
     }
 }
@@ -261,8 +263,8 @@ fn evaluate_in(values: &ArrayRef, left: Option<&ScalarValue>) -> Result<Option<b
         return Ok(Some(false));
     }
     let Some(left) = left.filter(|l| !l.is_null()) else { return Ok(None) };
-    for at in 0..values.len() {
-        if !values.is_null(at) && ScalarValue::try_from_array(values, at)?.cast_to(&left.data_type())? == *left {
+    for index in 0..values.len() {
+        if !values.is_null(index) && ScalarValue::try_from_array(values, index)?.cast_to(&left.data_type())? == *left {
             return Ok(Some(true));
         }
     }
@@ -271,16 +273,16 @@ fn evaluate_in(values: &ArrayRef, left: Option<&ScalarValue>) -> Result<Option<b
 
 /// Marker for `ARRAY(SELECT …)`. The analyzer replaces it with [`Apply`].
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct ArrayOf {
+struct ArraySubqueryMarker {
     signature: Signature,
 }
 
 /// Returns the marker function named [`ARRAY`].
 pub(crate) fn array_function() -> ScalarUDF {
-    ScalarUDF::from(ArrayOf { signature: Signature::any(1, Volatility::Volatile) })
+    ScalarUDF::from(ArraySubqueryMarker { signature: Signature::any(1, Volatility::Volatile) })
 }
 
-impl ScalarUDFImpl for ArrayOf {
+impl ScalarUDFImpl for ArraySubqueryMarker {
     fn name(&self) -> &str {
         ARRAY
     }
@@ -327,15 +329,15 @@ crate::config_extension::impl_config_extension!(SubqueryContextExtension, "atoll
 
 /// Returns true if the plan contains a call to the apply function.
 pub(crate) fn plan_contains_apply(plan: &LogicalPlan) -> bool {
-    let mut found = false;
+    let mut has_apply = false;
     // The traversal cannot fail, because the closure never does.
     let _ = plan.apply_with_subqueries(|node| {
         node.apply_expressions(|e| {
-            found |= contains_apply(e);
+            has_apply |= contains_apply(e);
             Ok(TreeNodeRecursion::Continue)
         })
     });
-    found
+    has_apply
 }
 
 /// Returns true if the expression contains a call to the apply function.
@@ -356,17 +358,17 @@ impl AnalyzerRule for ApplySubqueries {
         plan.transform_up_with_subqueries(|node| {
             let node = match super::lateral::unwrap_leading_subquery(node)?.data {
                 LogicalPlan::Join(join) => {
-                    let (join, above) = super::conditions::extract_conditions(join, has_subquery);
+                    let (join, post_join_filter) = super::conditions::extract_conditions(join, has_subquery);
                     let joined = super::lateral::rewrite_join(join)?;
-                    let Some(above) = above else { return Ok(joined) };
-                    LogicalPlan::Filter(Filter::try_new(above, Arc::new(joined.data))?)
+                    let Some(post_join_filter) = post_join_filter else { return Ok(joined) };
+                    LogicalPlan::Filter(Filter::try_new(post_join_filter, Arc::new(joined.data))?)
                 }
                 node => node,
             };
             if !node.expressions().iter().any(has_subquery) {
                 return Ok(Transformed::no(node));
             }
-            let schema = expressions::inputs(&node);
+            let schema = expressions::input_schema(&node);
             let enclosing_node = match &node {
                 LogicalPlan::Filter(_) => EnclosingNode::Filter,
                 LogicalPlan::Projection(_) => EnclosingNode::Projection,
@@ -439,7 +441,9 @@ impl<'a> Rewriter<'a> {
     fn rewrite_not_in(&self, expr: Expr) -> Result<(Expr, bool)> {
         let (expr, changed) = match expr {
             Expr::Not(inner) => match *inner {
-                Expr::InSubquery(one) => (Expr::InSubquery(InSubquery { negated: !one.negated, ..one }), true),
+                Expr::InSubquery(in_subquery) => {
+                    (Expr::InSubquery(InSubquery { negated: !in_subquery.negated, ..in_subquery }), true)
+                }
                 inner => (Expr::Not(Box::new(inner)), false),
             },
             expr => (expr, false),
@@ -487,7 +491,7 @@ impl<'a> Rewriter<'a> {
         if subquery.outer_ref_columns.is_empty() {
             return self.has_nested_outer_reference(subquery);
         }
-        Ok(!self.is_local(subquery)? || !pulls_up(subquery, true)?)
+        Ok(!self.is_directly_correlated(subquery)? || !pulls_up(subquery, true)?)
     }
 
     /// Returns true if a scalar subquery needs the apply function. An uncorrelated subquery runs once. DataFusion
@@ -498,7 +502,7 @@ impl<'a> Rewriter<'a> {
         }
         if self.enclosing_node == EnclosingNode::Aggregate
             || !aggregates(&subquery.subquery)
-            || !self.is_local(subquery)?
+            || !self.is_directly_correlated(subquery)?
         {
             return Ok(true);
         }
@@ -514,7 +518,7 @@ impl<'a> Rewriter<'a> {
 
     /// Returns true if all outer references of the subquery resolve to this node's input, and the subquery contains no
     /// apply function.
-    pub(super) fn is_local(&self, subquery: &Subquery) -> Result<bool> {
+    pub(super) fn is_directly_correlated(&self, subquery: &Subquery) -> Result<bool> {
         Ok(!plan_contains_apply(&subquery.subquery)
             && outer_columns(&subquery.subquery)?.iter().all(|column| self.schema.has_column(column)))
     }
@@ -591,7 +595,8 @@ fn array_field(item: &Field) -> FieldRef {
 
 /// Returns the field of an array of a subquery's rows.
 fn rows_field(schema: &DFSchema) -> FieldRef {
-    let field = |(at, field): (usize, &FieldRef)| field.as_ref().clone().with_name(field_name(at)).with_nullable(true);
+    let field =
+        |(index, field): (usize, &FieldRef)| field.as_ref().clone().with_name(field_name(index)).with_nullable(true);
     let row = DataType::Struct(schema.fields().iter().enumerate().map(field).collect());
     Arc::new(Field::new_list("rows", Field::new_list_field(row, true), true))
 }

@@ -48,8 +48,8 @@ impl ScalarUDFImpl for BetweenFunction {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let [value, low, high] = take_function_args(self.name(), &args.args)?;
-        let above = apply_cmp(Operator::GtEq, value, low)?.into_array(args.number_rows)?;
-        let below = apply_cmp(Operator::LtEq, value, high)?.into_array(args.number_rows)?;
-        Ok(ColumnarValue::Array(Arc::new(and_kleene(above.as_boolean(), below.as_boolean())?)))
+        let at_least_low = apply_cmp(Operator::GtEq, value, low)?.into_array(args.number_rows)?;
+        let at_most_high = apply_cmp(Operator::LtEq, value, high)?.into_array(args.number_rows)?;
+        Ok(ColumnarValue::Array(Arc::new(and_kleene(at_least_low.as_boolean(), at_most_high.as_boolean())?)))
     }
 }

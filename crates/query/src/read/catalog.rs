@@ -73,7 +73,7 @@ impl AtollSchemaProvider {
             row_override: None,
             depth: self.depth + 1,
         };
-        let state = with_public(&self.template, Arc::new(inner), &self.other_schemas)?;
+        let state = with_public_schema(&self.template, Arc::new(inner), &self.other_schemas)?;
         let ast = crate::pg::parse_one(&view.query).map_err(external)?;
         let ast = Box::pin(super::rewritten(&state, ast)).await.map_err(external)?;
         let plan = state.statement_to_plan(PlannedStatement::Statement(Box::new(ast))).await?;
@@ -87,9 +87,9 @@ impl AtollSchemaProvider {
             .schema()
             .iter()
             .enumerate()
-            .map(|(at, (qualifier, field))| {
+            .map(|(column_index, (qualifier, field))| {
                 let column = Expr::Column(Column::new(qualifier.cloned(), field.name()));
-                match view.columns.get(at) {
+                match view.columns.get(column_index) {
                     Some(name) => column.alias(name),
                     None => column,
                 }
@@ -103,8 +103,8 @@ impl AtollSchemaProvider {
 /// relation.
 ///
 /// # Errors
-/// `Internal` if the state was not created by [`with_public`].
-pub(crate) fn with_rows(
+/// `Internal` if the state was not created by [`with_public_schema`].
+pub(crate) fn with_row_override(
     state: &SessionState,
     name: &str,
     rows: &Arc<dyn TableProvider>,
@@ -120,13 +120,13 @@ pub(crate) fn with_rows(
         row_override: Some((name.to_owned(), rows.clone())),
         depth: public.depth,
     };
-    with_public(state, Arc::new(with_rows), &public.other_schemas).map_err(map_error)
+    with_public_schema(state, Arc::new(with_rows), &public.other_schemas).map_err(map_error)
 }
 
 /// Returns the catalog that a session state plans against.
 ///
 /// # Errors
-/// `Internal` if the state was not created by [`with_public`].
+/// `Internal` if the state was not created by [`with_public_schema`].
 pub(crate) fn catalog_from_state(state: &SessionState) -> atoll_model::Result<Arc<Catalog>> {
     let public = state.catalog_list().catalog(DATABASE).and_then(|database| database.schema(PUBLIC));
     public
@@ -137,7 +137,7 @@ pub(crate) fn catalog_from_state(state: &SessionState) -> atoll_model::Result<Ar
 }
 
 /// Returns a copy of `template` that uses the given provider for schema `public`.
-pub(crate) fn with_public(
+pub(crate) fn with_public_schema(
     template: &SessionState,
     public: Arc<dyn SchemaProvider>,
     other_schemas: &[(String, Arc<dyn SchemaProvider>)],
@@ -171,7 +171,7 @@ impl SchemaProvider for AtollSchemaProvider {
         {
             return Ok(Some(table));
         }
-        if let Some((_, rows)) = self.row_override.as_ref().filter(|(own, _)| own == name) {
+        if let Some((_, rows)) = self.row_override.as_ref().filter(|(override_name, _)| override_name == name) {
             return Ok(Some(rows.clone()));
         }
         if self.catalog.materialized(name).is_some_and(|view| view.as_of.is_none()) {
@@ -185,8 +185,8 @@ impl SchemaProvider for AtollSchemaProvider {
             }
             return Ok(Some(Arc::new(AtollTable::new(table.clone(), None, self.show_hidden))));
         }
-        if let Some((table, at)) = self.catalog.fragment(name) {
-            return Ok(Some(Arc::new(AtollTable::new(table.clone(), Some(at), self.show_hidden))));
+        if let Some((table, fragment_index)) = self.catalog.fragment(name) {
+            return Ok(Some(Arc::new(AtollTable::new(table.clone(), Some(fragment_index), self.show_hidden))));
         }
         if let Some(view) = self.catalog.view(name) {
             let plan = self.plan_view(view).await.map_err(|e| external(map_error(e)))?;

@@ -15,7 +15,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 const MAX_NODES: usize = 50_000;
 
 /// Maximum number of expression nodes that pushdown may add to one condition.
-const MAX_INLINED: usize = 1_000_000;
+const MAX_INLINED_NODES: usize = 1_000_000;
 
 /// Checks the size of an unoptimized plan.
 ///
@@ -46,22 +46,22 @@ fn column_sizes(plan: &LogicalPlan, nodes: &mut usize) -> Result<Vec<usize>> {
     }
     // Returns the number of nodes in an expression, and the number of nodes that inlining its columns would add.
     let measure = |expr: &Expr| -> Result<(usize, usize)> {
-        let (mut own, mut inlined) = (0, 0usize);
+        let (mut own_nodes, mut inlined) = (0, 0usize);
         expr.apply(|e| {
-            own += 1;
+            own_nodes += 1;
             if let Expr::Column(column) = e {
                 let size = inputs.iter().find_map(|(schema, sizes)| Some(sizes[schema.maybe_index_of_column(column)?]));
                 inlined = inlined.saturating_add(size.unwrap_or(0));
             }
             Ok(TreeNodeRecursion::Continue)
         })?;
-        Ok((own, inlined))
+        Ok((own_nodes, inlined))
     };
     if matches!(plan, LogicalPlan::Filter(_) | LogicalPlan::Join(_)) {
         plan.apply_expressions(|condition| {
-            if measure(condition)?.1 > MAX_INLINED {
+            if measure(condition)?.1 > MAX_INLINED_NODES {
                 return Err(too_complex(format!(
-                    "With computed columns expanded, a condition has over {MAX_INLINED} parts."
+                    "With computed columns expanded, a condition has over {MAX_INLINED_NODES} parts."
                 )));
             }
             Ok(TreeNodeRecursion::Continue)
@@ -71,7 +71,7 @@ fn column_sizes(plan: &LogicalPlan, nodes: &mut usize) -> Result<Vec<usize>> {
         LogicalPlan::Projection(projection) => projection
             .expr
             .iter()
-            .map(|expr| measure(expr).map(|(own, inlined)| inlined.saturating_add(own - 1)))
+            .map(|expr| measure(expr).map(|(own_nodes, inlined)| inlined.saturating_add(own_nodes - 1)))
             .collect(),
         LogicalPlan::Filter(_)
         | LogicalPlan::Join(_)

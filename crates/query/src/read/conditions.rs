@@ -31,10 +31,12 @@ impl OptimizerRule for SubqueriesAboveJoins {
 
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let LogicalPlan::Join(join) = plan else { return Ok(Transformed::no(plan)) };
-        let (join, above) = extract_conditions(join, contains_apply);
+        let (join, post_join_filter) = extract_conditions(join, contains_apply);
         let join = LogicalPlan::Join(join);
-        Ok(match above {
-            Some(above) => Transformed::yes(LogicalPlan::Filter(Filter::try_new(above, Arc::new(join))?)),
+        Ok(match post_join_filter {
+            Some(post_join_filter) => {
+                Transformed::yes(LogicalPlan::Filter(Filter::try_new(post_join_filter, Arc::new(join))?))
+            }
             None => Transformed::no(join),
         })
     }
@@ -46,7 +48,7 @@ pub(super) fn extract_conditions(mut join: Join, belongs_above: impl Fn(&Expr) -
         return (join, None);
     }
     let conditions = join.filter.take().map_or(vec![], split_conjunction_owned);
-    let (above, within): (Vec<_>, Vec<_>) = conditions.into_iter().partition(belongs_above);
-    join.filter = conjunction(within);
-    (join, conjunction(above))
+    let (post_join_filter, join_conditions): (Vec<_>, Vec<_>) = conditions.into_iter().partition(belongs_above);
+    join.filter = conjunction(join_conditions);
+    (join, conjunction(post_join_filter))
 }

@@ -16,29 +16,29 @@ use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
 ///
 /// # Errors
 /// Fails if the plan cannot be rebuilt.
-pub(super) fn hide_order(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
-    let mut found = false;
+pub(super) fn hide_boolean_ordering(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+    let mut has_connective = false;
     plan.apply_with_subqueries(|node| {
         if uses_order(node) {
             node.apply_expressions(|expr| {
                 expr.apply(|expr| {
-                    found |= is_connective(expr);
+                    has_connective |= is_connective(expr);
                     Ok(if is_opaque(expr) { TreeNodeRecursion::Jump } else { TreeNodeRecursion::Continue })
                 })
             })?;
         }
         Ok(TreeNodeRecursion::Continue)
     })?;
-    if !found {
+    if !has_connective {
         return Ok(None);
     }
     let hidden = plan.clone().transform_up_with_subqueries(|node| {
-        if uses_order(&node) { expressions::map(node, hide) } else { Ok(Transformed::no(node)) }
+        if uses_order(&node) { expressions::map(node, wrap_connectives) } else { Ok(Transformed::no(node)) }
     })?;
     Ok(Some(hidden.data))
 }
 
-fn hide(expr: Expr) -> Result<Transformed<Expr>> {
+fn wrap_connectives(expr: Expr) -> Result<Transformed<Expr>> {
     let hidden = expr.transform_down(|expr| {
         Ok(match expr {
             expr if is_connective(&expr) => Transformed::new(plain(expr), true, TreeNodeRecursion::Jump),

@@ -57,10 +57,10 @@ impl Engine {
         pg::register(&mut template, catalog, identity).map_err(map_error)?;
         insert_extension(&mut template, SessionZone(identity.zone.clone()));
         let template = Arc::new(template);
-        let others: Arc<[(String, Arc<dyn SchemaProvider>)]> =
+        let system_schemas: Arc<[(String, Arc<dyn SchemaProvider>)]> =
             pg::schemas(catalog, &self.cluster).into_iter().map(|(name, schema)| (name.to_owned(), schema)).collect();
-        let public = AtollSchemaProvider::new(catalog.clone(), show_hidden, template.clone(), others.clone());
-        catalog::with_public(&template, Arc::new(public), &others).map_err(map_error)
+        let public = AtollSchemaProvider::new(catalog.clone(), show_hidden, template.clone(), system_schemas.clone());
+        catalog::with_public_schema(&template, Arc::new(public), &system_schemas).map_err(map_error)
     }
 
     /// Returns a copy of `state` whose functions can access the session.
@@ -90,14 +90,14 @@ impl Engine {
         if !apply::plan_contains_apply(plan) {
             return Cow::Borrowed(state);
         }
-        let running = SubqueryContext {
+        let subquery_context = SubqueryContext {
             engine: self.clone(),
             state: state.clone(),
             txn: txn.clone(),
             interrupt: interrupt.clone(),
         };
         let mut state = state.clone();
-        state.config_mut().options_mut().extensions.insert(SubqueryContextExtension(Some(Arc::new(running))));
+        state.config_mut().options_mut().extensions.insert(SubqueryContextExtension(Some(Arc::new(subquery_context))));
         Cow::Owned(state)
     }
 
@@ -121,9 +121,9 @@ impl Engine {
         match (self.workspace.create_physical_plan(state, &localized.plan).await, &localized.fallback) {
             // Fall back to the plan without pushdown. DataFusion mishandles some orderings over a union: it drops one
             // of two sort keys that are equal in every branch, and then rejects its own plan as unsorted.
-            (Err(error), Some(whole)) => {
+            (Err(error), Some(fallback_plan)) => {
                 tracing::debug!(%error, "could not plan query with pushdown to sites, planning without it");
-                self.workspace.create_physical_plan(state, whole).await
+                self.workspace.create_physical_plan(state, fallback_plan).await
             }
             (planned, _) => planned,
         }

@@ -31,17 +31,14 @@ impl AnalyzerRule for EqualByKey {
 
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         plan.transform_up_with_subqueries(|node| {
-            let schema = origins::inputs(&node)?;
+            let schema = origins::input_schema_with_restored_types(&node)?;
             let node = expressions::map(node, |e| e.transform_up(|e| rewrite_expr(e, &schema)))?;
             node.transform_data(|node| match node {
                 LogicalPlan::Aggregate(aggregate) => rewrite_aggregate(aggregate),
                 LogicalPlan::Distinct(Distinct::All(input))
-                    if input
-                        .schema()
-                        .fields()
-                        .iter()
-                        .enumerate()
-                        .any(|(at, f)| has_key(origins::of_output(&input, at).or(SqlType::of_field(f)))) =>
+                    if input.schema().fields().iter().enumerate().any(|(column_index, f)| {
+                        compares_by_key(origins::output_column_type(&input, column_index).or(SqlType::of_field(f)))
+                    }) =>
                 {
                     let columns = input.schema().columns().into_iter().map(Expr::Column).collect();
                     rewrite_aggregate(Aggregate::try_new(input, columns, vec![])?)
@@ -56,13 +53,13 @@ impl AnalyzerRule for EqualByKey {
     }
 }
 
-fn has_key(ty: Option<SqlType>) -> bool {
+fn compares_by_key(ty: Option<SqlType>) -> bool {
     // Equal `inet` values have the same representation, so they need no key.
     matches!(ty, Some(SqlType::Interval | SqlType::Jsonb))
 }
 
 fn key_expr(e: &Expr, schema: &DFSchema) -> Option<Expr> {
-    sql_type(e, schema).filter(|ty| has_key(Some(ty.clone()))).map(|ty| compared(e.clone(), &ty))
+    sql_type(e, schema).filter(|ty| compares_by_key(Some(ty.clone()))).map(|ty| compared(e.clone(), &ty))
 }
 
 /// Rewrites IN and ANY with a subquery, and `count(DISTINCT …)`, to compare keys. Rejects `< ANY (array)` and similar:
@@ -94,9 +91,9 @@ fn rewrite_expr(e: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         }
         Expr::ScalarFunction(call) if matches!(call.name(), "array_max" | "array_min") => {
             match call.args.first().and_then(|array| sql_type(array, schema)) {
-                Some(SqlType::Array(item)) if has_key(Some(*item.clone())) => Err(external(Error::unsupported(
-                    format!("only = ANY and <> ALL are supported for arrays of type {item}"),
-                ))),
+                Some(SqlType::Array(item)) if compares_by_key(Some(*item.clone())) => Err(external(
+                    Error::unsupported(format!("only = ANY and <> ALL are supported for arrays of type {item}")),
+                )),
                 _ => Ok(Transformed::no(Expr::ScalarFunction(call))),
             }
         }
@@ -115,7 +112,7 @@ fn rewrite_subquery(subquery: Subquery, ty: Option<SqlType>) -> Result<Subquery>
 
 /// Rewrites an aggregate to group by keys. Each group returns its first original value.
 fn rewrite_aggregate(aggregate: Aggregate) -> Result<Transformed<LogicalPlan>> {
-    let input = origins::inputs(&LogicalPlan::Aggregate(aggregate.clone()))?;
+    let input = origins::input_schema_with_restored_types(&LogicalPlan::Aggregate(aggregate.clone()))?;
     if let [Expr::GroupingSet(sets)] = aggregate.group_expr.as_slice() {
         if sets.distinct_expr().into_iter().any(|e| key_expr(e, &input).is_some()) {
             return Err(external(Error::unsupported("GROUPING SETS over jsonb or interval values are not supported")));
@@ -130,7 +127,7 @@ fn rewrite_aggregate(aggregate: Aggregate) -> Result<Transformed<LogicalPlan>> {
     let (mut groups, mut values, mut columns) = (vec![], vec![], vec![]);
     for (expr, key) in group_expr.into_iter().zip(keys) {
         let name = format!("$group{}", groups.len());
-        let shown = match key {
+        let output_name = match key {
             Some(key) => {
                 let first = format!("$first{}", groups.len());
                 groups.push(key.alias(name));
@@ -142,10 +139,10 @@ fn rewrite_aggregate(aggregate: Aggregate) -> Result<Transformed<LogicalPlan>> {
                 name
             }
         };
-        columns.push(shown);
+        columns.push(output_name);
     }
-    for (at, expr) in aggr_expr.into_iter().enumerate() {
-        let name = format!("$value{at}");
+    for (column_index, expr) in aggr_expr.into_iter().enumerate() {
+        let name = format!("$value{column_index}");
         values.push(expr.unalias().alias(name.clone()));
         columns.push(name);
     }
@@ -166,7 +163,7 @@ fn rewrite_distinct_on(on: DistinctOn) -> Result<Transformed<LogicalPlan>> {
     let on_expr = on.on_expr.into_iter().zip(keys).map(|(e, key)| key.unwrap_or(e)).collect();
     // ORDER BY must begin with the DISTINCT ON expressions.
     let by_key = |sort: Sort| Sort { expr: key_expr(&sort.expr, &schema).unwrap_or(sort.expr), ..sort };
-    let sort_expr = on.sort_expr.map(|all| all.into_iter().map(by_key).collect());
+    let sort_expr = on.sort_expr.map(|sort_exprs| sort_exprs.into_iter().map(by_key).collect());
     Ok(Transformed::yes(LogicalPlan::Distinct(Distinct::On(DistinctOn { on_expr, sort_expr, ..on }))))
 }
 

@@ -114,17 +114,17 @@ fn map_schema(error: &SchemaError) -> Error {
                     format!("missing FROM-clause entry for table \"{}\"", relation.table()),
                 );
             }
-            let wanted = field.name.to_lowercase();
-            let near = valid_fields
+            let missing_name = field.name.to_lowercase();
+            let closest = valid_fields
                 .iter()
-                .map(|v| (edit_distance(&wanted, &v.name.to_lowercase()), v))
-                .filter(|(d, v)| *d <= v.name.len().max(wanted.len()) / 2)
+                .map(|v| (edit_distance(&missing_name, &v.name.to_lowercase()), v))
+                .filter(|(d, v)| *d <= v.name.len().max(missing_name.len()) / 2)
                 .min_by_key(|(d, _)| *d);
             let error = Error::new(ErrorKind::UndefinedColumn, shown);
-            match near {
-                Some((_, near)) => {
-                    let table = near.relation.as_ref().map(|r| format!("{}.", r.table())).unwrap_or_default();
-                    error.hint(format!("Perhaps you meant to reference the column \"{table}{}\".", near.name))
+            match closest {
+                Some((_, closest)) => {
+                    let table = closest.relation.as_ref().map(|r| format!("{}.", r.table())).unwrap_or_default();
+                    error.hint(format!("Perhaps you meant to reference the column \"{table}{}\".", closest.name))
                 }
                 None => error,
             }
@@ -223,7 +223,7 @@ fn classify_message(message: &str) -> Error {
 }
 
 /// Classifies an error by its message text. Uses the given default kind if no pattern matches.
-fn classify_message_or(message: &str, otherwise: ErrorKind) -> Error {
+fn classify_message_or(message: &str, default_kind: ErrorKind) -> Error {
     let unmarked = crate::pg::rewrite::names::without_marks(message);
     let text = first_line(&unmarked);
     let text = [
@@ -337,7 +337,7 @@ fn classify_message_or(message: &str, otherwise: ErrorKind) -> Error {
     if has(&["column"]) && has(&["same number of columns", "number of columns", "columns are not"]) {
         return Error::new(ErrorKind::Syntax, text.to_owned());
     }
-    Error::new(otherwise, text.to_owned())
+    Error::new(default_kind, text.to_owned())
 }
 
 /// Converts errors about misplaced aggregates, window functions and ORDER BY positions, and about invalid arguments.

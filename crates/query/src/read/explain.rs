@@ -177,11 +177,11 @@ impl Report<'_> {
         for r in self.reductions {
             lines.push(self.reduction(r));
         }
-        for (site, at) in self.sites() {
+        for (site, reads) in self.sites() {
             let name = self.site(site);
-            let mut line = format!("Site {name}: reads {}", at.fragments.join(", "));
+            let mut line = format!("Site {name}: reads {}", reads.fragments.join(", "));
             if self.options.analyze {
-                line.push_str(&format!(" (shipped {} rows, {} bytes)", at.rows, at.bytes));
+                line.push_str(&format!(" (shipped {} rows, {} bytes)", reads.rows, reads.bytes));
             }
             lines.push(line);
         }
@@ -202,7 +202,8 @@ impl Report<'_> {
     }
 
     fn reduction(&self, r: &Reduction) -> String {
-        let kept: Vec<&str> = r.kept.iter().map(|at| r.table.fragments[*at].name.as_str()).collect();
+        let kept: Vec<&str> =
+            r.kept.iter().map(|fragment_index| r.table.fragments[*fragment_index].name.as_str()).collect();
         let name = if r.name == r.table.name { r.name.clone() } else { format!("{} {}", r.table.name, r.name) };
         let list = if kept.is_empty() { "none".to_owned() } else { kept.join(", ") };
         let mut line = format!("Fragments of {name}: {} of {} ({list})", r.kept.len(), r.total);
@@ -226,8 +227,8 @@ impl Report<'_> {
         let plan = skip_wrappers(plan);
         let arrow = if depth == 0 { String::new() } else { format!("{}->  ", "      ".repeat(depth - 1) + "  ") };
         let mut line = format!("{arrow}{}", NodeDisplay(plan.as_ref()));
-        if let Some(place) = join_distribution(plan) {
-            line.push_str(&format!(" [{place}]"));
+        if let Some(distribution) = join_distribution(plan) {
+            line.push_str(&format!(" [{distribution}]"));
         }
         if self.options.analyze
             && let Some(metrics) = plan.metrics()
@@ -266,32 +267,32 @@ impl Report<'_> {
             .map(|r| {
                 serde_json::json!({
                     "Table": r.table.name, "Alias": r.name, "Of": r.total, "Reduced By": r.predicates,
-                    "Kept": r.kept.iter().map(|at| r.table.fragments[*at].name.clone()).collect::<Vec<_>>(),
+                    "Kept": r.kept.iter().map(|entry| r.table.fragments[*entry].name.clone()).collect::<Vec<_>>(),
                 })
             })
             .collect();
         let sites: Vec<_> = self
             .sites()
             .into_iter()
-            .map(|(id, at)| {
-                let mut site = serde_json::json!({ "Site": self.site(id), "Fragments": at.fragments, "Statements": at.statements });
+            .map(|(id, entry)| {
+                let mut site = serde_json::json!({ "Site": self.site(id), "Fragments": entry.fragments, "Statements": entry.statements });
                 if self.options.analyze {
-                    site["Shipped Rows"] = at.rows.into();
-                    site["Shipped Bytes"] = at.bytes.into();
+                    site["Shipped Rows"] = entry.rows.into();
+                    site["Shipped Bytes"] = entry.bytes.into();
                 }
                 site
             })
             .collect();
-        let mut whole =
+        let mut document =
             serde_json::json!({ "Plan": self.json_tree(self.physical), "Fragments": fragments, "Sites": sites });
         if self.options.summary {
-            whole["Planning Time"] = millis(self.planning).into();
+            document["Planning Time"] = millis(self.planning).into();
             if let Some((time, _)) = self.execution {
-                whole["Execution Time"] = millis(time).into();
+                document["Execution Time"] = millis(time).into();
             }
         }
         let text =
-            serde_json::to_string_pretty(&serde_json::json!([whole])).map_err(|e| Error::internal(e.to_string()))?;
+            serde_json::to_string_pretty(&serde_json::json!([document])).map_err(|e| Error::internal(e.to_string()))?;
         // One row holds the whole document, as in PostgreSQL.
         Ok(vec![text])
     }
@@ -332,20 +333,20 @@ fn join_distribution(plan: &Arc<dyn ExecutionPlan>) -> Option<&'static str> {
 fn collect_site_reads(plan: &Arc<dyn ExecutionPlan>, sites: &mut BTreeMap<SiteId, SiteReads>) {
     if let Some(scan) = plan.downcast_ref::<FragmentScanExec>() {
         for (partition, part) in scan.parts().iter().enumerate() {
-            let at = sites.entry(part.site).or_default();
-            at.fragments.push(part.fragment.table.fragments[part.fragment.at].name.clone());
+            let reads = sites.entry(part.site).or_default();
+            reads.fragments.push(part.fragment.table.fragments[part.fragment.position].name.clone());
             let (rows, bytes) = scan.shipped(partition);
-            at.rows += rows;
-            at.bytes += bytes;
+            reads.rows += rows;
+            reads.bytes += bytes;
         }
     }
     if let Some(query) = plan.downcast_ref::<SiteQueryExec>() {
-        let at = sites.entry(query.site()).or_default();
-        at.fragments.extend(query.fragments());
-        at.statements.push(query.statement().to_owned());
+        let reads = sites.entry(query.site()).or_default();
+        reads.fragments.extend(query.fragments());
+        reads.statements.push(query.statement().to_owned());
         let (rows, bytes) = query.shipped();
-        at.rows += rows;
-        at.bytes += bytes;
+        reads.rows += rows;
+        reads.bytes += bytes;
     }
     for child in plan.children() {
         collect_site_reads(child, sites);

@@ -28,7 +28,7 @@ impl AnalyzerRule for GuardedBranches {
 
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         plan.transform_up_with_subqueries(|node| {
-            let schema = expressions::inputs(&node);
+            let schema = expressions::input_schema(&node);
             expressions::map(node, |expr| expr.transform_up(|expr| guard(expr, &schema)))
         })
         .data()

@@ -43,7 +43,7 @@ impl Interrupt {
     }
 
     /// Makes [`check_planning`] observe this interrupt while `work` runs.
-    pub(crate) fn during<F: Future>(self, work: F) -> TaskLocalFuture<Interrupt, F> {
+    pub(crate) fn scope<F: Future>(self, work: F) -> TaskLocalFuture<Interrupt, F> {
         PLANNING.scope(self, work)
     }
 
@@ -59,7 +59,7 @@ impl Interrupt {
     }
 }
 
-/// Checks for an interrupt during planning. Does nothing outside [`Interrupt::during`].
+/// Checks for an interrupt during planning. Does nothing outside [`Interrupt::scope`].
 ///
 /// # Errors
 /// `QueryCanceled` (SQLSTATE 57014) if the statement was canceled or timed out.

@@ -47,14 +47,14 @@ pub(super) struct ColumnOrigin<'a> {
 pub(super) fn origin<'a>(plan: &'a LogicalPlan, column: &Column) -> Option<ColumnOrigin<'a>> {
     match plan {
         LogicalPlan::TableScan(scan) => {
-            let named = column.relation.as_ref().is_none_or(|r| *r == scan.table_name);
-            let table = table_of(scan).filter(|_| named && scan.projected_schema.has_column(column))?;
+            let qualifier_matches = column.relation.as_ref().is_none_or(|r| *r == scan.table_name);
+            let table = table_of(scan).filter(|_| qualifier_matches && scan.projected_schema.has_column(column))?;
             Some(ColumnOrigin { scan, table, column: column.name.clone() })
         }
         LogicalPlan::Filter(f) => origin(&f.input, column),
         LogicalPlan::SubqueryAlias(alias) => {
-            let at = alias.schema.index_of_column(column).ok()?;
-            origin(&alias.input, &Column::from(alias.input.schema().qualified_field(at)))
+            let column_index = alias.schema.index_of_column(column).ok()?;
+            origin(&alias.input, &Column::from(alias.input.schema().qualified_field(column_index)))
         }
         LogicalPlan::Projection(p) => match p.expr.get(p.schema.index_of_column(column).ok()?)? {
             Expr::Column(inner) => origin(&p.input, inner),
@@ -144,7 +144,7 @@ impl ScanAnalysis {
 }
 
 fn reduce(join: &Join, analysis: &mut ScanAnalysis) {
-    let (left_shrinks, right_shrinks) = match join.join_type {
+    let (can_prune_left, can_prune_right) = match join.join_type {
         JoinType::Inner | JoinType::LeftSemi | JoinType::RightSemi => (true, true),
         JoinType::Left | JoinType::LeftAnti | JoinType::LeftMark => (false, true),
         JoinType::Right | JoinType::RightAnti | JoinType::RightMark => (true, false),
@@ -165,12 +165,18 @@ fn reduce(join: &Join, analysis: &mut ScanAnalysis) {
         else {
             continue;
         };
-        if right_shrinks {
-            let rest = rk.iter().copied().filter(|at| pairs.iter().any(|(a, b)| b == at && lk.contains(a)));
+        if can_prune_right {
+            let rest = rk
+                .iter()
+                .copied()
+                .filter(|fragment_index| pairs.iter().any(|(a, b)| b == fragment_index && lk.contains(a)));
             record_reduction(analysis, &right, rest.collect(), rk.len(), &left);
         }
-        if left_shrinks {
-            let rest = lk.iter().copied().filter(|at| pairs.iter().any(|(a, b)| a == at && rk.contains(b)));
+        if can_prune_left {
+            let rest = lk
+                .iter()
+                .copied()
+                .filter(|fragment_index| pairs.iter().any(|(a, b)| a == fragment_index && rk.contains(b)));
             record_reduction(analysis, &left, rest.collect(), lk.len(), &right);
         }
     }
@@ -208,7 +214,7 @@ pub(super) fn matching_fragment_pairs(
         return Some(pairs.into_iter().map(|(a, b)| (b, a)).collect());
     }
     // If both tables are fragmented on the column in the same way, equal values are in fragments with equal bounds.
-    let same = match (&left.fragmentation, &right.fragmentation) {
+    let is_same_fragmentation = match (&left.fragmentation, &right.fragmentation) {
         (Fragmentation::Hash(a), Fragmentation::Hash(b)) | (Fragmentation::Range(a), Fragmentation::Range(b)) => {
             a.as_slice() == [lc] && b.as_slice() == [rc]
         }
@@ -219,7 +225,7 @@ pub(super) fn matching_fragment_pairs(
         ) => p == q && x == y && *a == lc && *b == rc,
         _ => false,
     };
-    if !same || left.fragments.len() != right.fragments.len() {
+    if !is_same_fragmentation || left.fragments.len() != right.fragments.len() {
         return None;
     }
     let mut pairs = vec![];
@@ -254,9 +260,9 @@ fn derived_fragment_pairs(
         .fragments
         .iter()
         .enumerate()
-        .map(|(at, fragment)| {
+        .map(|(fragment_index, fragment)| {
             let FragmentBounds::Derived(source) = fragment.bounds else { return None };
-            Some((at, parent.fragment_position(source)?))
+            Some((fragment_index, parent.fragment_position(source)?))
         })
         .collect()
 }

@@ -37,7 +37,7 @@ pub(super) fn rewrite_join(join: Join) -> Result<Transformed<LogicalPlan>> {
         let plan = inlined.finish(subquery.subquery.schema(), alias)?;
         return filtered(plan, join.filter).map(Transformed::yes);
     }
-    let local = Rewriter::for_schema(join.left.schema()).is_local(subquery)?;
+    let local = Rewriter::for_schema(join.left.schema()).is_directly_correlated(subquery)?;
     if local && pulls_up(subquery, false)? {
         return Ok(Transformed::no(LogicalPlan::Join(join)));
     }
@@ -51,14 +51,14 @@ pub(super) fn rewrite_join(join: Join) -> Result<Transformed<LogicalPlan>> {
 /// Fails if the plan cannot be rebuilt.
 pub(super) fn unwrap_leading_subquery(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let mut right = false;
-    let joins = matches!(node, LogicalPlan::Join(_));
+    let is_join = matches!(node, LogicalPlan::Join(_));
     if matches!(node, LogicalPlan::SubqueryAlias(_)) {
         // The aliased subquery may be the right side of a join, so the parent node handles it.
         return Ok(Transformed::no(node));
     }
     node.map_children(|child| {
-        let kept = joins && std::mem::replace(&mut right, true);
-        if kept {
+        let is_join_right_side = is_join && std::mem::replace(&mut right, true);
+        if is_join_right_side {
             return Ok(Transformed::no(child));
         }
         Ok(match child {
@@ -126,12 +126,12 @@ impl<'l> InlinedSubquery<'l> {
             let row = matches!(plan, LogicalPlan::EmptyRelation(empty) if empty.produce_one_row);
             return Ok(row.then(|| InlinedSubquery { left, plan: left.clone(), names: vec![] }));
         };
-        let Some(below) = Self::try_inline(left, input)? else { return Ok(None) };
+        let Some(inlined_input) = Self::try_inline(left, input)? else { return Ok(None) };
         match plan {
-            LogicalPlan::Projection(projection) => below.project(input, &projection.expr),
-            LogicalPlan::Filter(filter) => below.filter(input, &filter.predicate),
-            LogicalPlan::Unnest(unnest) => below.unnest(unnest),
-            _ => Ok(Some(below)),
+            LogicalPlan::Projection(projection) => inlined_input.project(input, &projection.expr),
+            LogicalPlan::Filter(filter) => inlined_input.filter(input, &filter.predicate),
+            LogicalPlan::Unnest(unnest) => inlined_input.unnest(unnest),
+            _ => Ok(Some(inlined_input)),
         }
     }
 
@@ -139,7 +139,7 @@ impl<'l> InlinedSubquery<'l> {
     /// a more distant enclosing query.
     fn rebase_expr(&self, input: &LogicalPlan, expr: &Expr) -> Result<Option<Expr>> {
         let mut is_local = true;
-        let moved = expr.clone().transform(|e| {
+        let rebased = expr.clone().transform(|e| {
             Ok(match e {
                 Expr::OuterReferenceColumn(_, column) => {
                     is_local &= self.left.schema().has_column(&column);
@@ -151,16 +151,16 @@ impl<'l> InlinedSubquery<'l> {
                 e => Transformed::no(e),
             })
         })?;
-        Ok(is_local.then_some(moved.data))
+        Ok(is_local.then_some(rebased.data))
     }
 
     fn project(self, input: &LogicalPlan, exprs: &[Expr]) -> Result<Option<Self>> {
         let mut all = columns(self.left.schema());
         let mut names = vec![];
         for expr in exprs {
-            let Some(moved) = self.rebase_expr(input, expr)? else { return Ok(None) };
+            let Some(rebased) = self.rebase_expr(input, expr)? else { return Ok(None) };
             let name = format!("{ROWS}{}", all.len());
-            all.push(moved.unalias().alias(&name));
+            all.push(rebased.unalias().alias(&name));
             names.push(Column::new_unqualified(name));
         }
         let plan = LogicalPlan::Projection(Projection::try_new(all, Arc::new(self.plan))?);
@@ -189,7 +189,7 @@ impl<'l> InlinedSubquery<'l> {
             .columns()
             .iter()
             .map(|column| match unnest.options.recursions.iter().position(|r| r.output_column == *column) {
-                Some(at) => Ok(options.recursions[at].output_column.clone()),
+                Some(index) => Ok(options.recursions[index].output_column.clone()),
                 None => name(column),
             })
             .collect::<Result<Vec<_>>>()?;
@@ -224,9 +224,9 @@ fn plan_dependent_join(join: &Join, alias: Option<&TableReference>, subquery: &S
         .unnest_column_with_options(ROWS, UnnestOptions::default().with_preserve_nulls(false))?
         .build()?;
     let mut exprs = columns(left);
-    for (at, column) in inner.columns().iter().enumerate() {
+    for (index, column) in inner.columns().iter().enumerate() {
         let row = Expr::Column(Column::new_unqualified(ROWS));
-        exprs.push(renamed(get_field(row, field_name(at)), column, alias));
+        exprs.push(renamed(get_field(row, field_name(index)), column, alias));
     }
     filtered(LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(plan))?), condition)
 }
@@ -241,12 +241,12 @@ fn push_condition_into_subquery(
     let inner = subquery.subquery.schema();
     let condition = condition.clone().transform(|e| {
         let Expr::Column(column) = &e else { return Ok(Transformed::no(e)) };
-        if let Ok(at) = left.index_of_column(column) {
-            return Ok(Transformed::yes(Expr::OuterReferenceColumn(left.field(at).clone(), column.clone())));
+        if let Ok(index) = left.index_of_column(column) {
+            return Ok(Transformed::yes(Expr::OuterReferenceColumn(left.field(index).clone(), column.clone())));
         }
         let of_inner = |c: &Column| c.name == column.name && (alias.is_some() || c.relation == column.relation);
-        let found = inner.columns().into_iter().find(of_inner);
-        Ok(found.map_or_else(|| Transformed::no(e), |c| Transformed::yes(Expr::Column(c))))
+        let inner_column = inner.columns().into_iter().find(of_inner);
+        Ok(inner_column.map_or_else(|| Transformed::no(e), |c| Transformed::yes(Expr::Column(c))))
     })?;
     let plan = filtered(subquery.subquery.as_ref().clone(), Some(condition.data))?;
     Ok(Subquery {

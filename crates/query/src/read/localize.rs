@@ -63,11 +63,11 @@ pub(crate) fn localize(
         let context = contexts.next().filter(|context| context.table == scan.table_name);
         let mut predicates: Vec<String> = scan.filters.iter().map(|f| f.to_string()).collect();
         let mut kept = table.reduce(&scan.filters);
-        if let Some(through) = context.as_ref().and_then(|context| context.join_reduction.as_ref()) {
+        if let Some(join_reduction) = context.as_ref().and_then(|context| context.join_reduction.as_ref()) {
             let before = kept.len();
-            kept.retain(|at| through.kept.contains(at));
+            kept.retain(|fragment_index| join_reduction.kept.contains(fragment_index));
             if kept.len() < before {
-                predicates.push(format!("join with {}", through.partner_name));
+                predicates.push(format!("join with {}", join_reduction.partner_name));
             }
         }
         reductions.push(Reduction {

@@ -53,9 +53,9 @@ pub(super) fn choose_access_path(
             }
         }
     }
-    let found = AccessPath::choose(table, &narrowed, rows);
-    let worth_it = found.equality_columns > 0 && found.ranges.len() as u64 * ROWS_PER_LOOKUP <= rows;
-    worth_it.then_some(found)
+    let access_path = AccessPath::choose(table, &narrowed, rows);
+    let is_cheaper = access_path.equality_columns > 0 && access_path.ranges.len() as u64 * ROWS_PER_LOOKUP <= rows;
+    is_cheaper.then_some(access_path)
 }
 
 /// Extracts the column and values from `column IN (…)`.
@@ -79,20 +79,22 @@ pub(super) async fn fetch(
 ) -> datafusion::common::Result<Option<Vec<RecordBatch>>> {
     let mut rows_left = ((rows / ROWS_PER_LOOKUP) as usize).min(MAX_ROWS);
     let mut bytes_left = MAX_BYTES;
-    let mut found = vec![];
-    let one = |range| scan(range).unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
-    let mut all = stream::iter(ranges).flat_map_unordered(MAX_CONCURRENT_LOOKUPS, one);
-    while let Some(batch) = all.try_next().await.map_err(external)? {
-        let left = rows_left.checked_sub(batch.num_rows()).zip(bytes_left.checked_sub(batch.get_array_memory_size()));
-        let Some(left) = left else { return Ok(None) };
-        (rows_left, bytes_left) = left;
-        found.push(batch);
+    let mut batches = vec![];
+    let scan_range = |range| scan(range).unwrap_or_else(|error| stream::iter([Err(error)]).boxed());
+    let mut results = stream::iter(ranges).flat_map_unordered(MAX_CONCURRENT_LOOKUPS, scan_range);
+    while let Some(batch) = results.try_next().await.map_err(external)? {
+        let remaining =
+            rows_left.checked_sub(batch.num_rows()).zip(bytes_left.checked_sub(batch.get_array_memory_size()));
+        let Some(remaining) = remaining else { return Ok(None) };
+        (rows_left, bytes_left) = remaining;
+        batches.push(batch);
     }
     let arrow = |error| DataFusionError::ArrowError(Box::new(error), None);
-    let Some(first) = found.first() else { return Ok(Some(vec![])) };
-    let found = concat_batches(&first.schema(), &found).map_err(arrow)?;
-    let Some(order) = order else { return Ok(Some(vec![found])) };
-    let by: Vec<SortColumn> = order.iter().map(|by| by.evaluate_to_sort_column(&found)).collect::<Result<_, _>>()?;
-    let sorted = take_record_batch(&found, &lexsort_to_indices(&by, None).map_err(arrow)?);
+    let Some(first) = batches.first() else { return Ok(Some(vec![])) };
+    let batches = concat_batches(&first.schema(), &batches).map_err(arrow)?;
+    let Some(order) = order else { return Ok(Some(vec![batches])) };
+    let sort_keys: Vec<SortColumn> =
+        order.iter().map(|sort_keys| sort_keys.evaluate_to_sort_column(&batches)).collect::<Result<_, _>>()?;
+    let sorted = take_record_batch(&batches, &lexsort_to_indices(&sort_keys, None).map_err(arrow)?);
     sorted.map(|sorted| Some(vec![sorted])).map_err(arrow)
 }

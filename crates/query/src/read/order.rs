@@ -29,12 +29,12 @@ const SORT_KEY_PREFIX: &str = "\u{1}key";
 /// # Errors
 /// Fails if the plan cannot be rebuilt.
 pub(crate) fn pull_up_sorts(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let mut sorts = false;
+    let mut has_sort = false;
     plan.apply_with_subqueries(|node| {
-        sorts |= matches!(node, LogicalPlan::Sort(_));
-        Ok(if sorts { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+        has_sort |= matches!(node, LogicalPlan::Sort(_));
+        Ok(if has_sort { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
-    if !sorts {
+    if !has_sort {
         return Ok(plan);
     }
     let plan = match PulledUpSort::pull_up(&plan)? {
@@ -137,8 +137,8 @@ impl PulledUpSort {
                 let mut exprs = projection.expr.clone();
                 let mut positions = vec![];
                 for key in &pulled.keys {
-                    let known = exprs.iter().position(|expr| expr.clone().unalias() == key.expr);
-                    positions.push(known.unwrap_or_else(|| {
+                    let existing_position = exprs.iter().position(|expr| expr.clone().unalias() == key.expr);
+                    positions.push(existing_position.unwrap_or_else(|| {
                         exprs.push(key.expr.clone().alias(format!("{SORT_KEY_PREFIX}{}", exprs.len())));
                         exprs.len() - 1
                     }));
@@ -146,7 +146,9 @@ impl PulledUpSort {
                 let plan = Projection::try_new(exprs, Arc::new(pulled.plan))?;
                 let columns = plan.schema.columns();
                 let keys = pulled.keys.into_iter().zip(positions);
-                let keys = keys.map(|(key, at)| SortExpr { expr: Expr::Column(columns[at].clone()), ..key }).collect();
+                let keys = keys
+                    .map(|(key, position)| SortExpr { expr: Expr::Column(columns[position].clone()), ..key })
+                    .collect();
                 Some(PulledUpSort { plan: LogicalPlan::Projection(plan), keys, ..pulled })
             }
             _ => None,
@@ -155,9 +157,9 @@ impl PulledUpSort {
 
     /// Returns the plan with the sort on top, projected to the columns of `replaced`.
     fn into_sorted(self, replaced: &LogicalPlan) -> Result<LogicalPlan> {
-        let added = self.plan.schema().fields().len() > replaced.schema().fields().len();
+        let has_extra_columns = self.plan.schema().fields().len() > replaced.schema().fields().len();
         let sorted = LogicalPlan::Sort(Sort { expr: self.keys, input: Arc::new(self.plan), fetch: None });
-        if !added {
+        if !has_extra_columns {
             return Ok(sorted);
         }
         let columns = replaced.schema().columns().into_iter().map(Expr::Column);
@@ -188,10 +190,10 @@ impl PulledUpSort {
         let ordered_exprs = ordered_exprs.collect::<Result<Vec<_>>>()?;
         let width = window.input.schema().fields().len();
         let rebuilt = Window::try_new(ordered_exprs, Arc::new(self.plan))?;
-        let all = rebuilt.schema.columns();
+        let rebuilt_columns = rebuilt.schema.columns();
         // The subquery's columns come first and the window functions last. Any added sort keys are in between.
-        let functions = all.len() - (names.len() - width);
-        let kept = all[..width].iter().chain(&all[functions..]).cloned().zip(names);
+        let first_function = rebuilt_columns.len() - (names.len() - width);
+        let kept = rebuilt_columns[..width].iter().chain(&rebuilt_columns[first_function..]).cloned().zip(names);
         let columns = kept.map(|(rebuilt, name)| alias_as(rebuilt, name)).collect::<Vec<_>>();
         LogicalPlanBuilder::from(LogicalPlan::Window(rebuilt)).project(columns)?.build()
     }

@@ -145,7 +145,7 @@ impl AnalyzerRule for CheckedArithmetic {
     fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
         let zone = crate::pg::zones::of(options);
         plan.transform_up_with_subqueries(|node| {
-            let mut schema = expressions::inputs(&node);
+            let mut schema = expressions::input_schema(&node);
             if let LogicalPlan::TableScan(scan) = &node {
                 schema.merge(&scan.projected_schema);
             }

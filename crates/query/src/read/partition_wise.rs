@@ -35,11 +35,11 @@ pub(crate) fn split_joins(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>>
 
 /// Returns the fragment pairs into which a join can be split, or `None` if splitting is impossible or not worthwhile.
 fn fragment_pairs(join: &Join) -> Option<Vec<(usize, usize)>> {
-    let (left, right) = (only_table(&join.left)?, only_table(&join.right)?);
+    let (left, right) = (single_scanned_table(&join.left)?, single_scanned_table(&join.right)?);
     let (left, right) = (&left.bound.as_ref()?.fragments, &right.bound.as_ref()?.fragments);
     // A join cannot be split if a NULL on one side affects all rows of the other side, or if NULLs compare equal.
-    let marks = matches!(join.join_type, JoinType::LeftMark | JoinType::RightMark);
-    if marks || join.null_aware || join.null_equality != NullEquality::NullEqualsNothing {
+    let is_mark_join = matches!(join.join_type, JoinType::LeftMark | JoinType::RightMark);
+    if is_mark_join || join.null_aware || join.null_equality != NullEquality::NullEqualsNothing {
         return None;
     }
     if left.len() < 2 || left.len() != right.len() || left.len() > MAX_PAIRS || join_has_subquery(join) {
@@ -48,33 +48,33 @@ fn fragment_pairs(join: &Join) -> Option<Vec<(usize, usize)>> {
     join.on.iter().find_map(|(l, r)| {
         let (Expr::Column(l), Expr::Column(r)) = (l, r) else { return None };
         let (l, r) = (origin(&join.left, l)?, origin(&join.right, r)?);
-        let all = matching_fragment_pairs(&l.table.table, &l.column, &r.table.table, &r.column)?;
+        let matching_pairs = matching_fragment_pairs(&l.table.table, &l.column, &r.table.table, &r.column)?;
         let pairs: Vec<(usize, usize)> =
-            all.into_iter().filter(|(l, r)| left.contains(l) && right.contains(r)).collect();
-        let once = |side: &[usize], of: fn(&(usize, usize)) -> usize| {
-            side.iter().all(|at| pairs.iter().filter(|pair| of(pair) == *at).count() == 1)
+            matching_pairs.into_iter().filter(|(l, r)| left.contains(l) && right.contains(r)).collect();
+        let each_appears_once = |side: &[usize], side_of: fn(&(usize, usize)) -> usize| {
+            side.iter().all(|fragment_index| pairs.iter().filter(|pair| side_of(pair) == *fragment_index).count() == 1)
         };
-        (once(left, |p| p.0) && once(right, |p| p.1)).then_some(pairs)
+        (each_appears_once(left, |p| p.0) && each_appears_once(right, |p| p.1)).then_some(pairs)
     })
 }
 
 /// Returns the table of a plan that consists of one scan with only filters, aliases and projections above it.
-fn only_table(plan: &LogicalPlan) -> Option<&AtollTable> {
+fn single_scanned_table(plan: &LogicalPlan) -> Option<&AtollTable> {
     match plan {
         LogicalPlan::TableScan(scan) => table_of(scan),
-        LogicalPlan::Filter(f) => only_table(&f.input),
-        LogicalPlan::Projection(p) => only_table(&p.input),
-        LogicalPlan::SubqueryAlias(a) => only_table(&a.input),
+        LogicalPlan::Filter(f) => single_scanned_table(&f.input),
+        LogicalPlan::Projection(p) => single_scanned_table(&p.input),
+        LogicalPlan::SubqueryAlias(a) => single_scanned_table(&a.input),
         _ => None,
     }
 }
 
 /// Returns true if the join contains a subquery, which would be evaluated again for each pair.
 fn join_has_subquery(join: &Join) -> bool {
-    let mut found = false;
+    let mut has_subquery = false;
     let mut visit = |node: &LogicalPlan| {
         node.apply_expressions(|e| {
-            found |= e.exists(|e| {
+            has_subquery |= e.exists(|e| {
                 Ok(matches!(
                     e,
                     Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_)
@@ -87,26 +87,26 @@ fn join_has_subquery(join: &Join) -> bool {
     let _ = join.left.apply(&mut visit);
     let _ = join.right.apply(&mut visit);
     let filter = join.filter.iter().any(|e| e.exists(|e| Ok(matches!(e, Expr::ScalarSubquery(_)))).unwrap_or(true));
-    found || filter
+    has_subquery || filter
 }
 
 fn union_of_pairwise_joins(join: &Join, pairs: &[(usize, usize)]) -> Result<LogicalPlan> {
     let joins = pairs.iter().map(|(left, right)| {
-        let mut one = join.clone();
-        one.left = Arc::new(restrict_to_fragment(join.left.as_ref().clone(), *left)?);
-        one.right = Arc::new(restrict_to_fragment(join.right.as_ref().clone(), *right)?);
-        Ok(Arc::new(LogicalPlan::Join(one)))
+        let mut pair_join = join.clone();
+        pair_join.left = Arc::new(restrict_to_fragment(join.left.as_ref().clone(), *left)?);
+        pair_join.right = Arc::new(restrict_to_fragment(join.right.as_ref().clone(), *right)?);
+        Ok(Arc::new(LogicalPlan::Join(pair_join)))
     });
     Ok(LogicalPlan::Union(Union { inputs: joins.collect::<Result<_>>()?, schema: join.schema.clone() }))
 }
 
 /// Restricts one side of the join to a single fragment.
-fn restrict_to_fragment(plan: LogicalPlan, at: usize) -> Result<LogicalPlan> {
+fn restrict_to_fragment(plan: LogicalPlan, fragment_index: usize) -> Result<LogicalPlan> {
     let plan = plan.transform_up(|node| {
         let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };
         let table = table_of(&scan).and_then(|table| Some((table, table.bound.clone()?)));
         let Some((table, mut binding)) = table else { return Ok(Transformed::no(LogicalPlan::TableScan(scan))) };
-        binding.fragments = vec![at];
+        binding.fragments = vec![fragment_index];
         let bound = table.bind(binding);
         scan.source = provider_as_source(Arc::new(bound));
         Ok(Transformed::yes(LogicalPlan::TableScan(scan)))

@@ -52,9 +52,9 @@ fn disjunction(table: &Table, expr: &Expr) -> Domains {
     if disjuncts.len() > MAX_DISJUNCTS {
         return vec![];
     }
-    let mut each = disjuncts.iter().map(|d| domains(table, std::slice::from_ref(*d)));
-    let Some(mut union) = each.next() else { return vec![] };
-    for other in each {
+    let mut disjunct_domains = disjuncts.iter().map(|d| domains(table, std::slice::from_ref(*d)));
+    let Some(mut union) = disjunct_domains.next() else { return vec![] };
+    for other in disjunct_domains {
         union = union
             .into_iter()
             .filter_map(|(c, a)| {
@@ -93,16 +93,16 @@ pub(crate) fn reduce(table: &Table, filters: &[Expr]) -> Vec<usize> {
             Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) => {
                 let disjuncts = split(conjunct, Operator::Or);
                 if disjuncts.len() <= MAX_DISJUNCTS {
-                    let mut any = vec![];
+                    let mut matching_fragments = vec![];
                     for disjunct in disjuncts {
-                        any.extend(reduce(table, std::slice::from_ref(disjunct)));
+                        matching_fragments.extend(reduce(table, std::slice::from_ref(disjunct)));
                     }
-                    kept.retain(|at| any.contains(at));
+                    kept.retain(|fragment_index| matching_fragments.contains(fragment_index));
                 }
             }
             _ => {
                 if let Some((column, excluded)) = exclusion(table, conjunct) {
-                    kept.retain(|at| !is_excluded(table, *at, column, &excluded));
+                    kept.retain(|fragment_index| !is_excluded(table, *fragment_index, column, &excluded));
                 }
             }
         }
@@ -133,8 +133,8 @@ fn exclusion(table: &Table, expr: &Expr) -> Option<(ColumnId, Vec<Value>)> {
 }
 
 /// Returns true if all values of a list fragment are excluded.
-fn is_excluded(table: &Table, at: usize, column: ColumnId, excluded: &[Value]) -> bool {
-    match (&table.fragmentation, &table.fragments[at].bounds) {
+fn is_excluded(table: &Table, fragment_index: usize, column: ColumnId, excluded: &[Value]) -> bool {
+    match (&table.fragmentation, &table.fragments[fragment_index].bounds) {
         (Fragmentation::List(c), FragmentBounds::List(values)) if *c == column => {
             values.iter().all(|v| v.is_null() || excluded.iter().any(|e| e.matches(v)))
         }
@@ -144,17 +144,19 @@ fn is_excluded(table: &Table, at: usize, column: ColumnId, excluded: &[Value]) -
 
 /// Returns the domain for a single comparison of a column with constants.
 fn comparison_domain(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
-    let found = |column: usize, domain| Some((table.columns[column].id, domain));
-    let truth = |column: usize, value: bool| {
+    let column_domain = |column: usize, domain| Some((table.columns[column].id, domain));
+    let boolean_domain = |column: usize, value: bool| {
         (table.columns[column].ty == SqlType::Bool)
             .then(|| (table.columns[column].id, Domain::Values(vec![Value::Bool(value)])))
     };
     match expr {
-        Expr::Column(_) => truth(column_of(table, expr)?, true),
-        Expr::Not(inner) | Expr::IsFalse(inner) => truth(column_of(table, inner)?, false),
-        Expr::IsTrue(inner) => truth(column_of(table, inner)?, true),
-        Expr::IsNull(inner) => found(column_of(table, inner)?, Domain::Values(vec![Value::Null])),
-        Expr::IsNotNull(inner) => found(column_of(table, inner)?, Domain::Range(Bound::Unbounded, Bound::Unbounded)),
+        Expr::Column(_) => boolean_domain(column_of(table, expr)?, true),
+        Expr::Not(inner) | Expr::IsFalse(inner) => boolean_domain(column_of(table, inner)?, false),
+        Expr::IsTrue(inner) => boolean_domain(column_of(table, inner)?, true),
+        Expr::IsNull(inner) => column_domain(column_of(table, inner)?, Domain::Values(vec![Value::Null])),
+        Expr::IsNotNull(inner) => {
+            column_domain(column_of(table, inner)?, Domain::Range(Bound::Unbounded, Bound::Unbounded))
+        }
         Expr::Between(between) if !between.negated => {
             let column = column_of(table, &between.expr)?;
             let bound = |e| {
@@ -162,7 +164,7 @@ fn comparison_domain(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
                     .and_then(|v| convert(&v, &table.columns[column].ty))
                     .map_or(Bound::Unbounded, Bound::Included)
             };
-            found(column, Domain::Range(bound(&between.low), bound(&between.high)))
+            column_domain(column, Domain::Range(bound(&between.low), bound(&between.high)))
         }
         Expr::InList(list) if !list.negated => {
             let column = column_of(table, &list.expr)?;
@@ -173,7 +175,7 @@ fn comparison_domain(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
                     _ => {}
                 }
             }
-            found(column, Domain::Values(values))
+            column_domain(column, Domain::Values(values))
         }
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
             let (column, op, constant) = match column_of(table, left) {
@@ -183,10 +185,10 @@ fn comparison_domain(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
             let (ty, scalar) = (&table.columns[column].ty, literal(constant)?);
             if scalar.is_null() {
                 // Operators such as IS DISTINCT FROM can be true for NULL.
-                return found(column, Domain::Values(vec![])).filter(|_| op.returns_null_on_null());
+                return column_domain(column, Domain::Values(vec![])).filter(|_| op.returns_null_on_null());
             }
             if op == Operator::Eq {
-                return found(column, Domain::Values(equal_value(&scalar, ty)?.into_iter().collect()));
+                return column_domain(column, Domain::Values(equal_value(&scalar, ty)?.into_iter().collect()));
             }
             let value = convert(&scalar, ty)?;
             let domain = match op {
@@ -196,7 +198,7 @@ fn comparison_domain(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
                 Operator::GtEq => Domain::Range(Bound::Included(value), Bound::Unbounded),
                 _ => return None,
             };
-            found(column, domain)
+            column_domain(column, domain)
         }
         _ => None,
     }
@@ -274,7 +276,7 @@ pub(crate) fn convert(scalar: &ScalarValue, ty: &SqlType) -> Option<Value> {
         (Some(v), SqlType::Int8) => return Some(Value::Int8(v)),
         _ => {}
     }
-    let same = match (scalar.data_type(), ty.arrow()) {
+    let is_same_type = match (scalar.data_type(), ty.arrow()) {
         (DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View, DataType::Utf8) => true,
         (DataType::Decimal128(_, a), DataType::Decimal128(_, b)) => {
             let ScalarValue::Decimal128(Some(v), ..) = scalar else { return None };
@@ -282,7 +284,7 @@ pub(crate) fn convert(scalar: &ScalarValue, ty: &SqlType) -> Option<Value> {
         }
         (a, b) => a == b,
     };
-    if !same {
+    if !is_same_type {
         return None;
     }
     rows::value_at(&scalar.to_array().ok()?, 0, ty).ok()
@@ -292,8 +294,8 @@ pub(crate) fn convert(scalar: &ScalarValue, ty: &SqlType) -> Option<Value> {
 pub(crate) fn narrow(domains: &mut Domains, column: ColumnId, domain: Domain) {
     match domains.iter_mut().find(|(c, _)| *c == column) {
         Some((_, current)) => {
-            let both = intersect_domains(current, &domain);
-            *current = both;
+            let intersection = intersect_domains(current, &domain);
+            *current = intersection;
         }
         None => domains.push((column, domain)),
     }
@@ -311,12 +313,12 @@ fn intersect_domains(a: &Domain, b: &Domain) -> Domain {
 }
 
 /// Returns the tighter of two bounds. The last argument is how the tighter bound compares with the other.
-fn tighter(a: &Bound<Value>, b: &Bound<Value>, wanted: Ordering) -> Bound<Value> {
+fn tighter(a: &Bound<Value>, b: &Bound<Value>, preferred_ordering: Ordering) -> Bound<Value> {
     match (a, b) {
         (Bound::Unbounded, other) | (other, Bound::Unbounded) => other.clone(),
         (Bound::Included(x) | Bound::Excluded(x), Bound::Included(y) | Bound::Excluded(y)) => match x.compare(y) {
             Some(Ordering::Equal) if matches!(b, Bound::Excluded(_)) => b.clone(),
-            Some(order) if order == wanted || order == Ordering::Equal => a.clone(),
+            Some(order) if order == preferred_ordering || order == Ordering::Equal => a.clone(),
             Some(_) => b.clone(),
             // The values are not comparable. Either bound alone is still a necessary condition.
             None => a.clone(),
@@ -351,12 +353,12 @@ fn union_domains(a: Domain, b: Domain) -> Option<Domain> {
     }
 }
 
-fn wider(a: Bound<Value>, b: Bound<Value>, wanted: Ordering) -> Bound<Value> {
+fn wider(a: Bound<Value>, b: Bound<Value>, preferred_ordering: Ordering) -> Bound<Value> {
     match (&a, &b) {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => Bound::Unbounded,
         (Bound::Included(x) | Bound::Excluded(x), Bound::Included(y) | Bound::Excluded(y)) => match x.compare(y) {
             Some(Ordering::Equal) if matches!(b, Bound::Included(_)) => b,
-            Some(order) if order == wanted || order == Ordering::Equal => a,
+            Some(order) if order == preferred_ordering || order == Ordering::Equal => a,
             Some(_) => b,
             None => Bound::Unbounded,
         },

@@ -79,8 +79,8 @@ fn properties_to_hide(node: &Arc<dyn ExecutionPlan>) -> Vec<Option<HiddenPropert
             _ => vec![],
         };
     }
-    let sets = node.downcast_ref::<AggregateExec>().is_some_and(|a| a.group_expr().has_grouping_set());
-    if sets { vec![Some(HiddenProperties::Everything)] } else { vec![] }
+    let has_grouping_sets = node.downcast_ref::<AggregateExec>().is_some_and(|a| a.group_expr().has_grouping_set());
+    if has_grouping_sets { vec![Some(HiddenProperties::Everything)] } else { vec![] }
 }
 
 /// A pass-through node that hides some properties of its input.

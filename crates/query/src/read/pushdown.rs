@@ -46,9 +46,10 @@ pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     for rule in rules.iter_mut().filter(|r| r.name() == projections.name()) {
         *rule = Arc::new(SafeProjectionPushdown(ProjectionPushdown::new()));
     }
-    let sides = JoinSelection::new();
-    let chosen = rules.iter().position(|r| r.name() == sides.name()).map_or(0, |at| at + 1);
-    rules.insert(chosen, Arc::new(HideInputProperties));
+    let join_selection = JoinSelection::new();
+    let insert_position =
+        rules.iter().position(|r| r.name() == join_selection.name()).map_or(0, |position| position + 1);
+    rules.insert(insert_position, Arc::new(HideInputProperties));
     rules
 }
 
@@ -83,8 +84,8 @@ fn extract_projection(plan: Arc<dyn ExecutionPlan>) -> Result<Transformed<Arc<dy
     let Some(filter) = plan.downcast_ref::<FilterExec>() else { return Ok(Transformed::no(plan)) };
     let Some(projection) = filter.projection() else { return Ok(Transformed::no(plan)) };
     let columns = ProjectionExprs::from_indices(projection, &filter.input().schema());
-    let whole = FilterExecBuilder::from(filter).apply_projection(None)?.build()?;
-    Ok(Transformed::yes(Arc::new(ProjectionExec::try_new(columns.iter().cloned(), Arc::new(whole))?)))
+    let unprojected = FilterExecBuilder::from(filter).apply_projection(None)?.build()?;
+    Ok(Transformed::yes(Arc::new(ProjectionExec::try_new(columns.iter().cloned(), Arc::new(unprojected))?)))
 }
 
 #[derive(Debug)]

@@ -22,9 +22,9 @@ use std::sync::{Arc, LazyLock};
 
 /// The analyzer rule that makes scalar subqueries nullable.
 #[derive(Debug)]
-pub(super) struct ScalarsMayBeNull;
+pub(super) struct NullableScalarSubqueries;
 
-impl AnalyzerRule for ScalarsMayBeNull {
+impl AnalyzerRule for NullableScalarSubqueries {
     fn name(&self) -> &str {
         "scalars_may_be_null"
     }

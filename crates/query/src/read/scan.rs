@@ -49,18 +49,18 @@ pub(crate) struct ScanPart {
 
 /// The handle through which a scan reads rows.
 #[derive(Clone)]
-pub(crate) enum Reader {
+pub(crate) enum ScanReader {
     /// A transaction, which chooses the replicas to read.
     Transaction(Arc<dyn Transaction>),
     /// A transaction's branch at one site, with the replica to read for each scan part.
     Branch(Arc<dyn Branch>, Arc<[Replica]>),
 }
 
-impl Reader {
-    fn scan(&self, at: usize, part: &ScanPart, request: ScanRequest) -> atoll_model::Result<BatchStream> {
+impl ScanReader {
+    fn scan(&self, partition: usize, part: &ScanPart, request: ScanRequest) -> atoll_model::Result<BatchStream> {
         match self {
-            Reader::Transaction(txn) => txn.scan(&part.fragment, request).map(|(_, batches)| batches),
-            Reader::Branch(branch, replicas) => branch.scan(&replicas[at], request),
+            ScanReader::Transaction(txn) => txn.scan(&part.fragment, request).map(|(_, batches)| batches),
+            ScanReader::Branch(branch, replicas) => branch.scan(&replicas[partition], request),
         }
     }
 }
@@ -68,7 +68,7 @@ impl Reader {
 /// Scans fragments of one table.
 #[derive(Clone)]
 pub(crate) struct FragmentScanExec {
-    reader: Reader,
+    reader: ScanReader,
     parts: Arc<[ScanPart]>,
     columns: Vec<usize>,
     /// An upper bound on the number of distinct values in each column, where known. Empty if none is known.
@@ -95,7 +95,7 @@ impl fmt::Debug for FragmentScanExec {
 impl FragmentScanExec {
     /// Creates a scan. `parts` must not be empty.
     pub(crate) fn new(
-        reader: Reader,
+        reader: ScanReader,
         parts: Arc<[ScanPart]>,
         columns: Vec<usize>,
         schema: SchemaRef,
@@ -139,14 +139,14 @@ impl FragmentScanExec {
     /// Returns the rows and bytes that a partition has shipped so far.
     pub(crate) fn shipped(&self, partition: usize) -> (usize, usize) {
         let metrics = self.metrics.clone_inner();
-        let of = |name: &str| {
+        let metric_total = |name: &str| {
             metrics
                 .iter()
                 .filter(|m| m.partition() == Some(partition) && m.value().name() == name)
                 .map(|m| m.value().as_usize())
                 .sum()
         };
-        (of("shipped_rows"), of("shipped_bytes"))
+        (metric_total("shipped_rows"), metric_total("shipped_bytes"))
     }
 
     /// Returns the rows and bytes that all partitions have shipped so far.
@@ -187,8 +187,8 @@ impl FragmentScanExec {
             self.reader.scan(partition, part, self.request(self.access.index, range.clone(), self.limit))
         };
         let mut streams = ranges.into_iter().map(scan).collect::<Result<Vec<_>, _>>().map_err(external)?;
-        let all = if streams.len() == 1 { streams.remove(0) } else { stream::iter(streams).flatten().boxed() };
-        Ok(all.map_err(external).boxed())
+        let batches = if streams.len() == 1 { streams.remove(0) } else { stream::iter(streams).flatten().boxed() };
+        Ok(batches.map_err(external).boxed())
     }
 
     /// Looks up the rows that the dynamic filters select if there are few. Otherwise uses the planned access path.
@@ -199,27 +199,27 @@ impl FragmentScanExec {
         let Some(access) = access else { return self.scan_planned(partition) };
         let scan =
             |range| self.reader.scan(partition, part, self.request(access.index, range, Some(lookup::TOO_MANY_ROWS)));
-        let found = lookup::fetch(access.ranges.clone(), scan, rows, self.properties.output_ordering()).await?;
-        let Some(found) = found else { return self.scan_planned(partition) };
+        let batches = lookup::fetch(access.ranges.clone(), scan, rows, self.properties.output_ordering()).await?;
+        let Some(batches) = batches else { return self.scan_planned(partition) };
         self.lookup_path.get_or_init(|| access);
-        Ok(stream::iter(found.into_iter().map(Ok)).boxed())
+        Ok(stream::iter(batches.into_iter().map(Ok)).boxed())
     }
 
     fn statistics(&self, partition: Option<usize>) -> Statistics {
         let parts = match partition {
-            Some(at) => &self.parts[at..=at],
+            Some(index) => &self.parts[index..=index],
             None => &self.parts,
         };
         let sum = |f: fn(&FragmentStatistics) -> u64| parts.iter().map(|p| f(&p.statistics)).sum::<u64>();
         let (mut rows, bytes) = (sum(|s| s.rows) as usize, sum(|s| s.bytes) as usize);
-        let all = self.parts[0].fragment.table.columns.len().max(1);
+        let column_count = self.parts[0].fragment.table.columns.len().max(1);
         // Scale by the fraction of columns that are read.
-        let mut bytes = bytes * self.columns.len() / all;
+        let mut bytes = bytes * self.columns.len() / column_count;
         if self.access.equality_columns > 0 {
             // With an equality on a leading column, assume few rows for each value.
-            let guess = self.access.ranges.len() * (rows / 100).max(1);
-            bytes = bytes.checked_div(rows).unwrap_or(0) * guess.min(rows);
-            rows = rows.min(guess);
+            let estimated_rows = self.access.ranges.len() * (rows / 100).max(1);
+            bytes = bytes.checked_div(rows).unwrap_or(0) * estimated_rows.min(rows);
+            rows = rows.min(estimated_rows);
         }
         if let Some(limit) = self.limit {
             rows = rows.min(limit * parts.len());
@@ -228,7 +228,7 @@ impl FragmentScanExec {
             num_rows: Precision::Inexact(rows),
             total_byte_size: Precision::Inexact(bytes),
             column_statistics: (0..self.columns.len())
-                .map(|at| column_statistics(self.distinct.get(at).copied().flatten()))
+                .map(|index| column_statistics(self.distinct.get(index).copied().flatten()))
                 .collect(),
         }
     }
@@ -250,18 +250,20 @@ fn properties(
     reverse: bool,
 ) -> Arc<PlanProperties> {
     let table = &parts[0].fragment.table;
-    let order = match access.index.and_then(|id| table.index(id)) {
+    let key_columns = match access.index.and_then(|id| table.index(id)) {
         Some(index) => &index.columns,
         None => &table.key,
     };
     // The ordering covers the leading key columns that are read and that Arrow sorts in the same order as the storage
     // engine. That excludes floats (-0 and NaN differ) and arrays.
-    let ordering = order.iter().map_while(|id| {
+    let ordering = key_columns.iter().map_while(|id| {
         let position = table.position(*id)?;
-        let at = columns.iter().position(|c| *c == position)?;
+        let column_index = columns.iter().position(|c| *c == position)?;
         let sorted = !matches!(table.columns[position].ty, SqlType::Float4 | SqlType::Float8 | SqlType::Array(_));
         let options = SortOptions { descending: reverse, nulls_first: reverse };
-        sorted.then(|| PhysicalSortExpr::new(Arc::new(Column::new(schema.field(at).name(), at)), options))
+        sorted.then(|| {
+            PhysicalSortExpr::new(Arc::new(Column::new(schema.field(column_index).name(), column_index)), options)
+        })
     });
     let mut equivalence = EquivalenceProperties::new(schema.clone());
     if let Some(ordering) = LexOrdering::new(ordering.collect::<Vec<_>>()) {
@@ -279,7 +281,7 @@ impl DisplayAs for FragmentScanExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let table = &self.parts[0].fragment.table;
         let fragments: Vec<&str> =
-            self.parts.iter().filter_map(|p| Some(table.fragments.get(p.fragment.at)?.name.as_str())).collect();
+            self.parts.iter().filter_map(|p| Some(table.fragments.get(p.fragment.position)?.name.as_str())).collect();
         write!(f, "FragmentScan: {} [{}]", table.name, fragments.join(", "))?;
         if let Some(path) = self.path() {
             write!(f, " by {path}")?;
@@ -333,7 +335,7 @@ impl ExecutionPlan for FragmentScanExec {
         let rows = MetricBuilder::new(&self.metrics).counter("shipped_rows", partition);
         let bytes = MetricBuilder::new(&self.metrics).counter("shipped_bytes", partition);
         let schema = self.schema();
-        let all = if self.filters.is_empty() {
+        let batches = if self.filters.is_empty() {
             self.scan_planned(partition)?
         } else {
             // Start the scan on the first poll, when the join has already read its build side.
@@ -342,7 +344,7 @@ impl ExecutionPlan for FragmentScanExec {
         };
         let (filters, out_schema) = (self.filters.clone(), schema.clone());
         let mut remaining = self.limit.unwrap_or(usize::MAX);
-        let stream = all
+        let stream = batches
             .and_then(move |batch| {
                 let result = apply_filters(&batch, &out_schema, &filters).map(|mut batch| {
                     if batch.num_rows() > remaining {

@@ -6,7 +6,7 @@ use super::access::AccessPath;
 use super::localize::table_of;
 use super::predicate;
 use super::sites::site_query_rows;
-use crate::pg::catalogs::is_system;
+use crate::pg::catalogs::scans_system_table;
 use atoll_model::Table;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{LogicalPlan, TableScan};
@@ -40,13 +40,15 @@ pub(super) fn reads_few_rows(plan: &LogicalPlan) -> bool {
 
 /// Estimates the rows that a scan reads. Returns `None` if unknown.
 fn estimate_scan_rows(scan: &TableScan) -> Option<u64> {
-    if is_system(scan) {
+    if scans_system_table(scan) {
         return Some(0);
     }
     let Some(table) = table_of(scan) else { return site_query_rows(scan) };
     let bound = table.bound.as_ref()?;
-    let of = |at: &usize| bound.cluster.sites().statistics(&table.table, table.table.fragments[*at].id).rows;
-    Some(estimate_filtered_rows(&table.table, scan, bound.fragments.iter().map(of).sum()))
+    let fragment_rows = |fragment_index: &usize| {
+        bound.cluster.sites().statistics(&table.table, table.table.fragments[*fragment_index].id).rows
+    };
+    Some(estimate_filtered_rows(&table.table, scan, bound.fragments.iter().map(fragment_rows).sum()))
 }
 
 /// Estimates the rows that a scan reads from a table with `rows` rows.

@@ -7,7 +7,7 @@
 use super::access::AccessPath;
 use super::error::external;
 use super::predicate;
-use super::scan::{FragmentScanExec, Reader, ScanPart};
+use super::scan::{FragmentScanExec, ScanPart, ScanReader};
 use async_trait::async_trait;
 use atoll_model::{Error, FragmentBounds, FragmentId, SiteId, Table};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
@@ -67,7 +67,7 @@ impl AtollTable {
             column.ty.field(&column.name, !column.not_null)
         };
         let schema = Arc::new(Schema::new(visible.iter().map(field).collect::<Vec<_>>()));
-        let fragments = fragment.map(|at| table.fragments.with_buckets(at));
+        let fragments = fragment.map(|index| table.fragments.with_buckets(index));
         AtollTable { table, fragments, visible, bound: None, schema }
     }
 
@@ -91,7 +91,7 @@ impl AtollTable {
     pub(crate) fn reduce(&self, filters: &[Expr]) -> Vec<usize> {
         let mut kept = predicate::reduce(&self.table, filters);
         if let Some(selected) = &self.fragments {
-            kept.retain(|at| selected.contains(at));
+            kept.retain(|index| selected.contains(index));
         }
         kept
     }
@@ -125,8 +125,10 @@ impl TableProvider for AtollTable {
             Some(p) => (p.iter().map(|i| self.visible[*i]).collect(), Arc::new(self.schema.project(p)?)),
             None => (self.visible.to_vec(), self.schema.clone()),
         };
-        let statistics: Vec<_> =
-            fragments.iter().map(|at| cluster.sites().statistics(&self.table, self.table.fragments[*at].id)).collect();
+        let statistics: Vec<_> = fragments
+            .iter()
+            .map(|index| cluster.sites().statistics(&self.table, self.table.fragments[*index].id))
+            .collect();
         let rows = statistics.iter().map(|s| s.rows).max().unwrap_or(0);
         let domains = predicate::domains(&self.table, filters);
         let access = AccessPath::choose(&self.table, &domains, rows);
@@ -136,16 +138,23 @@ impl TableProvider for AtollTable {
         let parts = fragments
             .iter()
             .zip(statistics)
-            .map(|(at, statistics)| {
-                let fragment = FragmentRef { table: self.table.clone(), at: *at };
+            .map(|(index, statistics)| {
+                let fragment = FragmentRef { table: self.table.clone(), position: *index };
                 let site = txn.site_for_read(&fragment);
                 ScanPart { fragment, site, statistics }
             })
             .collect();
         let batch_size = state.config_options().execution.batch_size.get();
-        let distinct = columns.iter().map(|at| self.max_distinct_values(*at, txn, cluster, fragments)).collect();
-        let scan =
-            FragmentScanExec::new(Reader::Transaction(txn.clone()), parts, columns, schema, access, limit, batch_size);
+        let distinct = columns.iter().map(|index| self.max_distinct_values(*index, txn, cluster, fragments)).collect();
+        let scan = FragmentScanExec::new(
+            ScanReader::Transaction(txn.clone()),
+            parts,
+            columns,
+            schema,
+            access,
+            limit,
+            batch_size,
+        );
         Ok(Arc::new(scan.with_distinct(distinct).with_domains(domains)))
     }
 }
@@ -168,14 +177,14 @@ impl AtollTable {
         // co-located, or is fully replicated, count all of its fragments.
         let colocated: Vec<FragmentId> = fragments
             .iter()
-            .filter_map(|at| match self.table.fragments[*at].bounds {
+            .filter_map(|index| match self.table.fragments[*index].bounds {
                 FragmentBounds::Derived(colocated) => Some(colocated),
                 _ => None,
             })
             .filter(|colocated| parent.fragments.iter().any(|f| f.id == *colocated))
             .collect();
-        let of_parent =
+        let parent_fragments =
             parent.fragments.iter().map(|f| f.id).filter(|id| colocated.is_empty() || colocated.contains(id));
-        Some(of_parent.map(|id| cluster.sites().statistics(parent, id).rows).sum())
+        Some(parent_fragments.map(|id| cluster.sites().statistics(parent, id).rows).sum())
     }
 }

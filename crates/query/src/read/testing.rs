@@ -50,17 +50,18 @@ impl TableBuilder {
             foreign_keys: vec![],
         }
     }
-    pub(super) fn fragments(mut self, by: Fragmentation, bounds: Vec<FragmentBounds>) -> Self {
-        self.fragmentation = by;
-        let at = |i: usize| vec![(i % 3) as u32 + 1];
-        self.bounds = bounds.into_iter().enumerate().map(|(i, b)| (format!("{}_{i}", self.name), b, at(i))).collect();
+    pub(super) fn fragments(mut self, fragmentation: Fragmentation, bounds: Vec<FragmentBounds>) -> Self {
+        self.fragmentation = fragmentation;
+        let sites_for = |i: usize| vec![(i % 3) as u32 + 1];
+        self.bounds =
+            bounds.into_iter().enumerate().map(|(i, b)| (format!("{}_{i}", self.name), b, sites_for(i))).collect();
         self
     }
     /// Adds a foreign key to another table's primary key.
-    pub(super) fn foreign_key(mut self, at: usize, parent: RelationId) -> Self {
+    pub(super) fn foreign_key(mut self, position: usize, parent: RelationId) -> Self {
         self.foreign_keys.push(ForeignKey {
-            name: format!("{}_{at}_fkey", self.name),
-            columns: vec![column(at)],
+            name: format!("{}_{position}_fkey", self.name),
+            columns: vec![column(position)],
             parent,
             parent_columns: vec![column(0)],
             on_delete: ReferentialAction::NoAction,
@@ -118,7 +119,7 @@ impl MemoryCluster {
             replicas: sites.iter().map(|s| SiteId(*s)).collect(),
             adopted: Default::default(),
             joining: Default::default(),
-            behind: Default::default(),
+            stale_replicas: Default::default(),
             lost: false,
         });
         let table = Table {
@@ -148,15 +149,15 @@ impl MemoryCluster {
             replication: Replication::All,
             read_balance: ReadBalance::RoundRobin,
             on_replica_down: Default::default(),
-            splitting: Default::default(),
+            repartitioning: Default::default(),
         };
         for row in rows {
-            let at = match table.place(&row) {
-                RowPlacement::Fragment(at) => at,
+            let fragment_index = match table.place(&row) {
+                RowPlacement::Fragment(fragment_index) => fragment_index,
                 RowPlacement::WithParent => self.derived_fragment_position(&catalog, &table, &row),
                 RowPlacement::Nowhere => panic!("no fragment for {row:?}"),
             };
-            self.rows.entry(table.fragments[at].id).or_default().push(row);
+            self.rows.entry(table.fragments[fragment_index].id).or_default().push(row);
         }
         for fragment in &table.fragments {
             let rows = self.rows.entry(fragment.id).or_default();
@@ -175,8 +176,9 @@ impl MemoryCluster {
         let Fragmentation::Derived { parent, column, parent_column, .. } = &table.fragmentation else { panic!() };
         let parent = &catalog.tables[parent];
         let (c, p) = (table.position(*column).unwrap(), parent.position(*parent_column).unwrap());
-        let of = parent.fragments.iter().find(|f| self.rows[&f.id].iter().any(|r| r[p].matches(&row[c]))).unwrap();
-        table.fragments.iter().position(|f| f.bounds == FragmentBounds::Derived(of.id)).unwrap()
+        let parent_fragment =
+            parent.fragments.iter().find(|f| self.rows[&f.id].iter().any(|r| r[p].matches(&row[c]))).unwrap();
+        table.fragments.iter().position(|f| f.bounds == FragmentBounds::Derived(parent_fragment.id)).unwrap()
     }
 
     pub(super) fn id(&self, table: &str, fragment: usize) -> FragmentId {
@@ -254,7 +256,7 @@ struct RowCounts(HashMap<FragmentId, u64>);
 impl SiteInfo for RowCounts {
     fn statistics(&self, _: &Table, fragment: FragmentId) -> FragmentStatistics {
         let rows = self.0[&fragment];
-        FragmentStatistics { rows, bytes: rows * 32, modifications: 1 }
+        FragmentStatistics { rows, bytes: rows * 32, change_version: 1 }
     }
     fn supports_query_pushdown(&self, _: SiteId) -> bool {
         false
@@ -306,13 +308,13 @@ impl Transaction for ReadOnlyTransaction {
     }
     fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
         let table = &fragment.table;
-        let order = match request.index {
+        let key_columns = match request.index {
             Some(id) => table.index(id).unwrap().columns.clone(),
             None => table.key.clone(),
         };
-        let order: Vec<usize> = order.iter().map(|c| table.position(*c).unwrap()).collect();
-        let key = |r: &Row| order.iter().map(|p| r[*p].clone()).collect::<Vec<_>>();
-        let mut rows: Vec<Row> = self.rows[&table.fragments[fragment.at].id]
+        let key_columns: Vec<usize> = key_columns.iter().map(|c| table.position(*c).unwrap()).collect();
+        let key = |r: &Row| key_columns.iter().map(|p| r[*p].clone()).collect::<Vec<_>>();
+        let mut rows: Vec<Row> = self.rows[&table.fragments[fragment.position].id]
             .iter()
             .filter(|r| in_range(&key(r), &request.range))
             .cloned()
@@ -332,15 +334,15 @@ impl Transaction for ReadOnlyTransaction {
         let batches: Vec<_> = rows
             .chunks(request.batch_size)
             .map(|chunk| {
-                let cut: Vec<Row> =
+                let projected: Vec<Row> =
                     chunk.iter().map(|r| request.columns.iter().map(|c| r[*c].clone()).collect()).collect();
-                rows::to_batch(&schema, &types, &cut)
+                rows::to_batch(&schema, &types, &projected)
             })
             .collect();
         Ok((self.site_for_read(fragment), futures::stream::iter(batches).boxed()))
     }
     fn site_for_read(&self, fragment: &FragmentRef) -> SiteId {
-        fragment.table.fragments[fragment.at].replicas[0]
+        fragment.table.fragments[fragment.position].replicas[0]
     }
     async fn lock(&self, _: &FragmentRef, _: &[Vec<Value>], _: LockMode, _: LockWait) -> Result<Vec<LockedRow>> {
         Err(Error::unsupported("locks"))
@@ -378,7 +380,7 @@ impl Transaction for ReadOnlyTransaction {
     fn has_events(&self) -> bool {
         false
     }
-    fn take_outgoing(&self) -> Option<(Arc<Table>, Vec<Row>)> {
+    fn take_broker_rows(&self) -> Option<(Arc<Table>, Vec<Row>)> {
         None
     }
     async fn get_single_row(&self, fragment: &FragmentRef, key: &[Value], _: &[usize]) -> Result<Option<Row>> {

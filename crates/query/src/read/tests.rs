@@ -27,7 +27,7 @@ fn text(s: &str) -> Value {
 
 const REGIONS: [&str; 4] = ["Beijing", "Hong Kong", "Lima", "Oslo"];
 
-fn memory(layout: Layout) -> MemoryCluster {
+fn memory_cluster(layout: Layout) -> MemoryCluster {
     let users: Vec<Row> = (0..40)
         .map(|i| {
             let region = if i % 10 == 9 { Value::Null } else { text(REGIONS[i % 4]) };
@@ -97,7 +97,7 @@ struct Fixture {
 }
 
 fn new_fixture(layout: Layout) -> Fixture {
-    let cluster: Arc<dyn Cluster> = Arc::new(memory(layout));
+    let cluster: Arc<dyn Cluster> = Arc::new(memory_cluster(layout));
     let workspace = Workspace::new(WorkspaceOptions { parallelism: 2, ..WorkspaceOptions::default() }).unwrap();
     let engine = Engine::new(cluster.clone(), workspace);
     let state = engine.session_state(&cluster.catalog(), false, &crate::privileges::Identity::of("atoll")).unwrap();
@@ -201,13 +201,13 @@ async fn results_do_not_depend_on_fragmentation() {
         let other = new_fixture(layout);
         for sql in QUERIES {
             let expected = sorted(one.query(sql).await.unwrap_or_else(|e| panic!("{sql}: {e}")));
-            let got = sorted(other.query(sql).await.unwrap_or_else(|e| panic!("{layout:?} {sql}: {e}")));
-            assert_eq!(expected, got, "{layout:?}: {sql}\n{}", other.explain(sql, false).await.join("\n"));
+            let actual = sorted(other.query(sql).await.unwrap_or_else(|e| panic!("{layout:?} {sql}: {e}")));
+            assert_eq!(expected, actual, "{layout:?}: {sql}\n{}", other.explain(sql, false).await.join("\n"));
         }
         for sql in ORDERED {
             let expected = one.query(sql).await.unwrap_or_else(|e| panic!("{sql}: {e}"));
-            let got = other.query(sql).await.unwrap_or_else(|e| panic!("{layout:?} {sql}: {e}"));
-            assert_eq!(expected, got, "{layout:?}: {sql}\n{}", other.explain(sql, false).await.join("\n"));
+            let actual = other.query(sql).await.unwrap_or_else(|e| panic!("{layout:?} {sql}: {e}"));
+            assert_eq!(expected, actual, "{layout:?}: {sql}\n{}", other.explain(sql, false).await.join("\n"));
         }
     }
 }
@@ -223,7 +223,7 @@ async fn returns_expected_results() {
     assert_eq!(one.query("SELECT count(*) FROM users_0").await.unwrap(), vec![vec![Value::Int8(10)]]);
 }
 
-async fn header(fixture: &Fixture, sql: &str) -> Vec<String> {
+async fn fragment_lines(fixture: &Fixture, sql: &str) -> Vec<String> {
     fixture.explain(sql, false).await.into_iter().filter(|l| l.starts_with("Fragments")).collect()
 }
 
@@ -238,33 +238,34 @@ async fn prunes_fragments() {
         ("SELECT * FROM users WHERE age = 3", "4 of 4 (users_0, users_1, users_2, users_3)"),
     ];
     for (sql, expected) in cases {
-        let got = header(&list, sql).await;
-        assert!(got[0].contains(expected), "{sql}: {got:?}");
+        let actual = fragment_lines(&list, sql).await;
+        assert!(actual[0].contains(expected), "{sql}: {actual:?}");
     }
     let joined =
-        header(&list, "SELECT * FROM users u JOIN reads r ON u.uid = r.uid WHERE u.region = 'Hong Kong'").await;
+        fragment_lines(&list, "SELECT * FROM users u JOIN reads r ON u.uid = r.uid WHERE u.region = 'Hong Kong'").await;
     assert!(joined.iter().any(|l| l.contains("reads r: 1 of 4 (reads_1)") && l.contains("join with u")), "{joined:?}");
     let outer =
-        header(&list, "SELECT * FROM reads r LEFT JOIN users u ON u.uid = r.uid AND u.region = 'Hong Kong'").await;
+        fragment_lines(&list, "SELECT * FROM reads r LEFT JOIN users u ON u.uid = r.uid AND u.region = 'Hong Kong'")
+            .await;
     assert!(outer.iter().any(|l| l.contains("reads r: 4 of 4")), "{outer:?}");
     let hashed = new_fixture(Layout::Hash);
-    assert!(header(&hashed, "SELECT * FROM users WHERE uid = 7").await[0].contains("1 of 3"));
-    let both = header(&hashed, "SELECT * FROM users u JOIN reads r ON u.uid = r.uid WHERE u.uid = 7").await;
+    assert!(fragment_lines(&hashed, "SELECT * FROM users WHERE uid = 7").await[0].contains("1 of 3"));
+    let both = fragment_lines(&hashed, "SELECT * FROM users u JOIN reads r ON u.uid = r.uid WHERE u.uid = 7").await;
     assert!(both.iter().all(|l| l.contains("1 of 3")), "{both:?}");
     let range = new_fixture(Layout::Range);
-    assert!(header(&range, "SELECT * FROM users WHERE uid < 10").await[0].contains("1 of 2"));
+    assert!(fragment_lines(&range, "SELECT * FROM users WHERE uid < 10").await[0].contains("1 of 2"));
 }
 
 /// Returns the number of hash joins in the plan, and the build input of the first one.
 async fn joins(fixture: &Fixture, sql: &str) -> (usize, String) {
     let lines = fixture.explain(sql, false).await;
-    let joins: Vec<usize> = (0..lines.len()).filter(|at| lines[*at].contains("HashJoinExec")).collect();
-    let built = joins.first().and_then(|at| {
-        lines[at + 1..]
+    let joins: Vec<usize> = (0..lines.len()).filter(|line_index| lines[*line_index].contains("HashJoinExec")).collect();
+    let build_side = joins.first().and_then(|line_index| {
+        lines[line_index + 1..]
             .iter()
             .find(|l| l.contains("FragmentScan") || l.contains("UnionExec") || l.contains("HashJoinExec"))
     });
-    (joins.len(), built.map_or_else(String::new, |line| line.trim_start_matches([' ', '-', '>']).to_owned()))
+    (joins.len(), build_side.map_or_else(String::new, |line| line.trim_start_matches([' ', '-', '>']).to_owned()))
 }
 
 #[tokio::test]
@@ -294,8 +295,8 @@ async fn co_located_joins_run_fragment_by_fragment() {
 #[tokio::test]
 async fn smaller_side_builds_hash_table() {
     let sql = "SELECT * FROM reads r JOIN users u ON u.uid = r.uid JOIN articles a ON a.aid = r.aid";
-    let (_, built) = joins(&new_fixture(Layout::List), sql).await;
-    assert!(built.contains("articles"), "{built}");
+    let (_, build_side) = joins(&new_fixture(Layout::List), sql).await;
+    assert!(build_side.contains("articles"), "{build_side}");
 }
 
 #[tokio::test]
@@ -325,15 +326,15 @@ async fn errors_have_expected_sqlstates() {
             ErrorKind::DatatypeMismatch,
         ),
     ];
-    let mut wrong = vec![];
+    let mut failures = vec![];
     for (sql, kind) in cases {
         match one.query(sql).await {
-            Ok(rows) => wrong.push(format!("{sql}: returned {} rows, expected {kind}", rows.len())),
+            Ok(rows) => failures.push(format!("{sql}: returned {} rows, expected {kind}", rows.len())),
             Err(e) if e.kind() == kind => {}
-            Err(e) => wrong.push(format!("{sql}: {} {e}, expected {kind}", e.kind())),
+            Err(e) => failures.push(format!("{sql}: {} {e}, expected {kind}", e.kind())),
         }
     }
-    assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
-    let near = one.query("SELECT nam FROM users").await.unwrap_err();
-    assert!(near.hint_text().unwrap_or_default().contains("users.name"), "{near:?}");
+    assert!(failures.is_empty(), "\n{}", failures.join("\n"));
+    let typo_error = one.query("SELECT nam FROM users").await.unwrap_err();
+    assert!(typo_error.hint_text().unwrap_or_default().contains("users.name"), "{typo_error:?}");
 }

@@ -128,7 +128,7 @@ impl Workspace {
             .with_analyzer_rule(Arc::new(pg::VectorArrays))
             .with_analyzer_rule(Arc::new(super::any_array::ThreeValuedAny))
             .with_analyzer_rule(Arc::new(AskedBelow))
-            .with_analyzer_rule(Arc::new(super::scalars::ScalarsMayBeNull))
+            .with_analyzer_rule(Arc::new(super::scalars::NullableScalarSubqueries))
             .with_analyzer_rule(Arc::new(EqualByKey))
             .with_analyzer_rule(Arc::new(ApplySubqueries))
             .with_analyzer_rule(Arc::new(GuardedBranches))
@@ -164,8 +164,8 @@ impl Workspace {
             parallel_state = state;
             &parallel_state
         };
-        let hidden = super::connectives::hide_order(plan).map_err(map_error)?;
-        let plan = hidden.as_ref().unwrap_or(plan);
+        let rewritten = super::connectives::hide_boolean_ordering(plan).map_err(map_error)?;
+        let plan = rewritten.as_ref().unwrap_or(plan);
         let planner = state.query_planner();
         let planned = match planner.create_physical_plan(plan, state).await {
             Err(error) => {
@@ -209,6 +209,6 @@ impl Workspace {
 
 /// Returns the plan's LIMIT, if it has one.
 fn plan_limit(plan: &Arc<dyn ExecutionPlan>) -> Option<usize> {
-    let below = || plan.downcast_ref::<ProjectionExec>().and_then(|projection| plan_limit(projection.input()));
-    plan.fetch().or_else(below)
+    let input_limit = || plan.downcast_ref::<ProjectionExec>().and_then(|projection| plan_limit(projection.input()));
+    plan.fetch().or_else(input_limit)
 }

@@ -47,7 +47,7 @@ pub(crate) struct SessionView {
     /// Rows of `pg_cursors`.
     pub(super) cursors: Vec<Row>,
     pub(super) sessions: Sessions,
-    pub(super) tallies: Arc<StatementStats>,
+    pub(super) statement_stats: Arc<StatementStats>,
     pub(super) engine: Arc<EngineShared>,
 }
 
@@ -64,8 +64,8 @@ impl SessionView {
 
     /// Returns a setting's effective value, which the session clock or the transaction's mode can override.
     fn effective_setting(&self, name: &str, value: &str) -> String {
-        let special = super::leaderless::clock_setting(name, &self.clock, &*self.cluster);
-        special.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
+        let clock_value = super::leaderless::clock_setting(name, &self.clock, &*self.cluster);
+        clock_value.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
     }
 
     /// Returns true if the current role may view and cancel the statements of `user`.
@@ -76,7 +76,7 @@ impl SessionView {
     }
 
     fn check_sequence_privilege(&self, sequence: &Sequence, any_of: Privileges) -> Result<()> {
-        privileges::may_use_sequence(&self.authorization_context(), &self.identity.current_user, sequence, any_of)
+        privileges::check_sequence_access(&self.authorization_context(), &self.identity.current_user, sequence, any_of)
     }
 }
 
@@ -114,11 +114,11 @@ impl SessionAccess for SessionView {
     }
 
     fn set_setting(&self, name: &str, value: &str, local: bool) -> Result<String> {
-        let mut trial = self.settings.as_ref().clone();
-        trial.set(name, Some(value))?;
+        let mut validated = self.settings.as_ref().clone();
+        validated.set(name, Some(value))?;
         // The session clock is not stored with the settings.
         let is_clock = name.eq_ignore_ascii_case(super::leaderless::SESSION_CLOCK);
-        let value = if is_clock { value } else { trial.get(name)? }.to_owned();
+        let value = if is_clock { value } else { validated.get(name)? }.to_owned();
         self.pending.lock().push((name.to_owned(), value.clone(), local));
         Ok(value)
     }
@@ -129,8 +129,8 @@ impl SessionAccess for SessionView {
 
     fn may_select(&self, table: RelationId) -> bool {
         let auth = self.authorization_context();
-        let held = auth.current().privileges_of(&self.identity.current_user, Securable::Relation(table));
-        held.contains(Privileges::SELECT)
+        let granted = auth.current().privileges_of(&self.identity.current_user, Securable::Relation(table));
+        granted.contains(Privileges::SELECT)
     }
 
     fn prepared_statements(&self) -> Vec<Row> {
@@ -153,28 +153,28 @@ impl SessionAccess for SessionView {
                 ErrorKind::InsufficientPrivilege,
                 "must be a member of the role whose query is being canceled",
             )),
-            found => Ok(found.is_some()),
+            cancelled => Ok(cancelled.is_some()),
         }
     }
 
     fn statements(&self) -> Vec<StatementTotals> {
-        self.tallies.statements(|user| self.can_monitor(user))
+        self.statement_stats.statements(|user| self.can_monitor(user))
     }
 
     fn history(&self) -> Vec<Row> {
-        self.tallies.history.rows()
+        self.statement_stats.history.rows()
     }
 
     fn endpoint_stats(&self, endpoint: RelationId) -> Totals {
-        self.tallies.endpoint_totals(endpoint)
+        self.statement_stats.endpoint_totals(endpoint)
     }
 
     fn replica_usage(&self, fragment: FragmentId, site: SiteId) -> [u64; 2] {
-        self.tallies.replica_totals(fragment, site)
+        self.statement_stats.replica_totals(fragment, site)
     }
 
     fn cached_results(&self) -> Vec<Row> {
-        self.engine.cache.entries(|user| self.can_monitor(user))
+        self.engine.result_cache.entries(|user| self.can_monitor(user))
     }
 
     fn locate(&self, name: &str, key: &[&str]) -> Result<Option<String>> {
@@ -183,13 +183,13 @@ impl SessionAccess for SessionView {
             .table(name)
             .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")))?;
         // The result reveals whether the row exists, so SELECT is required.
-        privileges::may_read(
+        privileges::check_read_access(
             &format!("SELECT 1 FROM {}", crate::ddl::quoted(name)),
             &self.authorization_context(),
             &self.identity.current_user,
         )?;
         Ok(block_on_in_function(locate(&*self.txn, table, key, &self.identity.zone))?
-            .map(|at| table.fragments[at].name.clone()))
+            .map(|fragment_index| table.fragments[fragment_index].name.clone()))
     }
 
     fn reset_statement_stats(&self) -> Result<()> {
@@ -198,12 +198,12 @@ impl SessionAccess for SessionView {
             &self.identity.current_user,
             "reset statistics",
         )?;
-        self.tallies.clear();
+        self.statement_stats.clear();
         Ok(())
     }
 
     fn cache(&self) -> Row {
-        self.engine.cache.stats_row()
+        self.engine.result_cache.stats_row()
     }
 
     fn clear_cache(&self) -> Result<()> {
@@ -212,7 +212,7 @@ impl SessionAccess for SessionView {
             &self.identity.current_user,
             "clear the cache",
         )?;
-        self.engine.cache.clear();
+        self.engine.result_cache.clear();
         Ok(())
     }
 

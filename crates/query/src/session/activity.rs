@@ -19,11 +19,11 @@ pub(crate) struct Sessions(Arc<Mutex<HashMap<i32, Arc<SessionEntry>>>>);
 struct SessionEntry {
     process_id: i32,
     user: Arc<str>,
-    began: i64,
+    started_at: i64,
     canceller: Arc<Canceller>,
     activity: Mutex<Activity>,
     /// The ID of the current or most recent transaction.
-    transaction: AtomicU64,
+    transaction_id: AtomicU64,
 }
 
 struct Activity {
@@ -32,9 +32,9 @@ struct Activity {
     query: Arc<str>,
     settings: Arc<Settings>,
     /// The start time of the statement. This and the following times are in microseconds since the Unix epoch.
-    query_began: Option<i64>,
-    changed: i64,
-    transaction_began: Option<i64>,
+    query_started_at: Option<i64>,
+    state_changed_at: i64,
+    transaction_started_at: Option<i64>,
 }
 
 /// A session's handle to its registry entry. Dropping it removes the entry.
@@ -57,18 +57,18 @@ impl Sessions {
             state: "idle",
             query: "".into(),
             settings: settings.clone(),
-            query_began: None,
-            changed: now,
-            transaction_began: None,
+            query_started_at: None,
+            state_changed_at: now,
+            transaction_started_at: None,
         };
         let (user, canceller, activity) = (user.into(), canceller.clone(), Mutex::new(activity));
         let entry = Arc::new(SessionEntry {
             process_id,
             user,
-            began: now,
+            started_at: now,
             canceller,
             activity,
-            transaction: AtomicU64::new(0),
+            transaction_id: AtomicU64::new(0),
         });
         self.0.lock().insert(process_id, entry.clone());
         ActivityHandle { sessions: self.clone(), entry }
@@ -88,9 +88,9 @@ impl Sessions {
     /// Returns one row per session: process ID, user, application, times, state, transaction and statement. State and
     /// statement are hidden unless `is_allowed` accepts the session's user.
     pub(super) fn rows(&self, is_allowed: impl Fn(&str) -> bool) -> Vec<Row> {
-        let mut all: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
-        all.sort_by_key(|entry| entry.process_id);
-        let time = |at: Option<i64>| at.map_or(Value::Null, Value::TimestampTz);
+        let mut entries: Vec<Arc<SessionEntry>> = self.0.lock().values().cloned().collect();
+        entries.sort_by_key(|entry| entry.process_id);
+        let time = |micros: Option<i64>| micros.map_or(Value::Null, Value::TimestampTz);
         let row = |entry: Arc<SessionEntry>| {
             let activity = entry.activity.lock();
             let (state, query) = if is_allowed(&entry.user) {
@@ -102,29 +102,29 @@ impl Sessions {
                 Value::Int4(entry.process_id),
                 Value::Text(entry.user.to_string()),
                 Value::Text(activity.settings.get("application_name").unwrap_or_default().to_owned()),
-                Value::TimestampTz(entry.began),
-                time(activity.transaction_began),
-                time(activity.query_began),
-                Value::TimestampTz(activity.changed),
+                Value::TimestampTz(entry.started_at),
+                time(activity.transaction_started_at),
+                time(activity.query_started_at),
+                Value::TimestampTz(activity.state_changed_at),
                 state,
                 activity
-                    .transaction_began
-                    .map_or(Value::Null, |_| crate::rows::number(entry.transaction.load(Ordering::Relaxed))),
+                    .transaction_started_at
+                    .map_or(Value::Null, |_| crate::rows::number(entry.transaction_id.load(Ordering::Relaxed))),
                 Value::Text(query),
             ]
         };
-        all.into_iter().map(row).collect()
+        entries.into_iter().map(row).collect()
     }
 }
 
 impl ActivityHandle {
     /// Records the session's current transaction.
     pub(super) fn set_transaction(&self, transaction: u64) {
-        self.entry.transaction.store(transaction, Ordering::Relaxed);
+        self.entry.transaction_id.store(transaction, Ordering::Relaxed);
     }
 
     /// Records that a statement has started.
-    pub(super) fn set_active(&self, query: &Arc<str>, settings: &Arc<Settings>, transaction_began: i64) {
+    pub(super) fn set_active(&self, query: &Arc<str>, settings: &Arc<Settings>, transaction_started_at: i64) {
         let now = clock::now();
         let mut activity = self.entry.activity.lock();
         activity.state = "active";
@@ -132,31 +132,31 @@ impl ActivityHandle {
         if !Arc::ptr_eq(&activity.settings, settings) {
             activity.settings = settings.clone();
         }
-        (activity.query_began, activity.changed, activity.transaction_began) =
-            (Some(now), now, Some(transaction_began));
+        (activity.query_started_at, activity.state_changed_at, activity.transaction_started_at) =
+            (Some(now), now, Some(transaction_started_at));
     }
 
     /// Records that the session is waiting for its client.
     pub(super) fn set_idle(&self, status: TransactionStatus) {
         let mut activity = self.entry.activity.lock();
-        activity.changed = clock::now();
+        activity.state_changed_at = clock::now();
         activity.state = match status {
             TransactionStatus::Idle => "idle",
             TransactionStatus::InTransaction => "idle in transaction",
             TransactionStatus::Failed => "idle in transaction (aborted)",
         };
         if status == TransactionStatus::Idle {
-            activity.transaction_began = None;
+            activity.transaction_started_at = None;
         }
     }
 }
 
 impl Drop for ActivityHandle {
     fn drop(&mut self) {
-        let mut all = self.sessions.0.lock();
+        let mut entries = self.sessions.0.lock();
         // A later session may have the same process ID.
-        if all.get(&self.entry.process_id).is_some_and(|entry| Arc::ptr_eq(entry, &self.entry)) {
-            all.remove(&self.entry.process_id);
+        if entries.get(&self.entry.process_id).is_some_and(|entry| Arc::ptr_eq(entry, &self.entry)) {
+            entries.remove(&self.entry.process_id);
         }
     }
 }

@@ -59,7 +59,7 @@ impl AdvisoryLocks {
     ///
     /// # Errors
     /// `CoordinatorChanged` if another session has acquired one of them. All locks are then released.
-    pub(super) async fn confirm(&self) -> Result<()> {
+    pub(super) async fn revalidate(&self) -> Result<()> {
         let term = self.cluster.term();
         let to_reacquire: Vec<AdvisoryLock> = {
             let held = self.held.lock();
@@ -92,13 +92,13 @@ impl AdvisoryLocks {
                 let is_match = |hold: &LockHold| {
                     hold.savepoint_depth.is_none() && (hold.lock.key, hold.lock.shared) == (key, shared)
                 };
-                let last = {
+                let lock_to_release = {
                     let mut held = self.held.lock();
-                    let Some(at) = held.locks.iter().rposition(is_match) else { return Ok(false) };
-                    let LockHold { lock, .. } = held.locks.remove(at);
+                    let Some(position) = held.locks.iter().rposition(is_match) else { return Ok(false) };
+                    let LockHold { lock, .. } = held.locks.remove(position);
                     (!held.locks.iter().any(|hold| hold.lock == lock)).then_some(lock)
                 };
-                if let Some(lock) = last {
+                if let Some(lock) = lock_to_release {
                     self.cluster.advisory_locks().release_advisory_locks(vec![lock]).await;
                 }
                 Ok(true)
@@ -129,14 +129,14 @@ impl AdvisoryLocks {
         };
         // The guard releases the requested lock if the wait fails or is cancelled.
         let guard = LockRequestGuard { cluster: &*self.cluster, lock: Some(lock) };
-        let (began, mut pause) = (Instant::now(), MIN_RETRY_DELAY);
+        let (started_at, mut retry_delay) = (Instant::now(), MIN_RETRY_DELAY);
         while !self.cluster.advisory_locks().try_advisory_lock(lock).await? {
             let Some(timeout) = wait else { return Ok(false) };
-            if !timeout.is_zero() && began.elapsed() >= timeout {
+            if !timeout.is_zero() && started_at.elapsed() >= timeout {
                 return Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout"));
             }
-            tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(MAX_RETRY_DELAY);
+            tokio::time::sleep(retry_delay).await;
+            retry_delay = (2 * retry_delay).min(MAX_RETRY_DELAY);
         }
         guard.disarm();
         let mut held = self.held.lock();
@@ -160,8 +160,8 @@ impl AdvisoryLocks {
 
     /// Ends the matching holds and waits for the release, so that the locks are free before the client gets a response.
     async fn release_and_wait(&self, should_end: impl Fn(&LockHold) -> bool) {
-        if let Some(free) = self.start_release(should_end) {
-            free.await;
+        if let Some(release) = self.start_release(should_end) {
+            release.await;
         }
     }
 
@@ -172,12 +172,12 @@ impl AdvisoryLocks {
         if held.locks.is_empty() {
             return None;
         }
-        let (ended, kept): (Vec<LockHold>, Vec<LockHold>) =
+        let (ended, remaining): (Vec<LockHold>, Vec<LockHold>) =
             std::mem::take(&mut held.locks).into_iter().partition(should_end);
-        let is_kept = |lock: &AdvisoryLock| kept.iter().any(|hold| hold.lock == *lock);
+        let is_still_held = |lock: &AdvisoryLock| remaining.iter().any(|hold| hold.lock == *lock);
         let released: Vec<AdvisoryLock> =
-            ended.into_iter().map(|hold| hold.lock).filter(|lock| !is_kept(lock)).collect();
-        held.locks = kept;
+            ended.into_iter().map(|hold| hold.lock).filter(|lock| !is_still_held(lock)).collect();
+        held.locks = remaining;
         (!released.is_empty()).then(|| self.cluster.advisory_locks().release_advisory_locks(released))
     }
 }

@@ -17,13 +17,13 @@ impl SqlSession {
         &mut self,
         blob: &Blob,
         site: Option<&Site>,
-        lost: Option<&Blob>,
+        lost_blob: Option<&Blob>,
     ) -> Result<Option<Blob>> {
-        if lost.is_none()
-            && let Some((found, true)) = self.row_of_blob(&blob.id).await?
+        if lost_blob.is_none()
+            && let Some((existing, true)) = self.lookup_blob(&blob.id).await?
         {
             // Return without locking, to avoid waiting for transactions that reference the blob.
-            return Ok(Some(found));
+            return Ok(Some(existing));
         }
         let txn = self.transaction()?;
         if txn.catalog().table(BLOBS_TABLE).is_none() {
@@ -43,8 +43,8 @@ impl SqlSession {
             txn.write(table, vec![RowChange::Insert(blob_to_row(blob))]).await?;
             return Ok(None);
         };
-        let found = blob_from_row(table, old.clone())?;
-        if lost.is_some_and(|lost| lost.object == found.object) {
+        let existing = blob_from_row(table, old.clone())?;
+        if lost_blob.is_some_and(|lost_blob| lost_blob.object == existing.object) {
             txn.write(table, vec![RowChange::Update { old, new: blob_to_row(blob) }]).await?;
             return Ok(None);
         }
@@ -53,20 +53,20 @@ impl SqlSession {
             new[UNUSED_SINCE] = Value::Null;
             txn.write(table, vec![RowChange::Update { old, new }]).await?;
         }
-        Ok(Some(found))
+        Ok(Some(existing))
     }
 
     pub(super) async fn read_blob(&mut self, id: &str) -> Result<Option<Blob>> {
-        Ok(self.row_of_blob(id).await?.map(|(blob, _)| blob))
+        Ok(self.lookup_blob(id).await?.map(|(blob, _)| blob))
     }
 
     /// Looks up a blob. The flag in the result is true if the sweeper has not marked the blob as unused.
-    async fn row_of_blob(&mut self, id: &str) -> Result<Option<(Blob, bool)>> {
+    async fn lookup_blob(&mut self, id: &str) -> Result<Option<(Blob, bool)>> {
         let txn = self.transaction()?;
         txn.begin_statement().await?;
         let catalog = txn.catalog();
         let Some(table) = catalog.table(BLOBS_TABLE) else { return Ok(None) };
-        let fragment = FragmentRef { table: table.clone(), at: 0 };
+        let fragment = FragmentRef { table: table.clone(), position: 0 };
         let Some(row) = txn.get(&fragment, &[Value::Text(id.to_owned())]).await? else { return Ok(None) };
         let is_used = row[UNUSED_SINCE].is_null();
         Ok(Some((blob_from_row(table, row)?, is_used)))

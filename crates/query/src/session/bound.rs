@@ -41,21 +41,21 @@ pub(crate) struct Bound {
     /// Positions of the parameters that are described to clients as `oid[]`.
     pub(crate) oid_params: Vec<usize>,
     /// True if the statement or one of its subqueries has FOR UPDATE or FOR SHARE.
-    pub(crate) locks: bool,
+    pub(crate) has_locking_clause: bool,
     /// True if a WITH query must be materialized before the statement runs. See [`volatile_ctes`].
     pub(crate) materializes_ctes: bool,
     /// The identity that the statement was bound for. Plans treat `current_user` as a constant.
     pub(crate) identity: Identity,
     /// The cached result of the last privilege check.
-    pub(crate) checked: PrivilegeCheckCache,
+    pub(crate) privilege_check: PrivilegeCheckCache,
     /// True if the parameters are cast to their types before planning, because the planner could not infer them.
     casts_parameters: bool,
     /// The statistics entry that counts this statement's executions.
-    pub(crate) tally: Mutex<Weak<StatementEntry>>,
+    pub(crate) stats_entry: Mutex<Weak<StatementEntry>>,
     /// The cached optimized plan of a query.
-    cached: Mutex<Option<Arc<OptimizedQuery>>>,
+    optimized_query: Mutex<Option<Arc<OptimizedQuery>>>,
     /// The memoized policy for caching this statement's results.
-    pub(super) lifetimes: CachePolicyMemo,
+    pub(super) cache_policy: CachePolicyMemo,
 }
 
 /// The execution path of a statement.
@@ -65,7 +65,7 @@ pub(crate) enum Kind {
     /// A statement that accesses rows by key.
     Keyed(keyed::Plan),
     /// INSERT, UPDATE, DELETE.
-    Change,
+    Dml,
     /// EXPLAIN.
     Explain,
     /// COPY.
@@ -91,7 +91,7 @@ impl Bound {
 
     /// Returns the cached optimized plan if it was built for `catalog`.
     pub(super) fn cached_plan(&self, catalog: &Arc<Catalog>) -> Option<Arc<OptimizedQuery>> {
-        self.cached.lock().as_ref().filter(|optimized| Arc::ptr_eq(&optimized.catalog, catalog)).cloned()
+        self.optimized_query.lock().as_ref().filter(|optimized| Arc::ptr_eq(&optimized.catalog, catalog)).cloned()
     }
 
     /// Returns the optimized plan for the statement's catalog, building and caching it if necessary.
@@ -108,12 +108,12 @@ impl Bound {
                 };
                 let mut ast = ast.as_ref().clone();
                 if self.casts_parameters {
-                    type_parameters(&mut ast, &cx.param_types)?;
+                    cast_parameters(&mut ast, &cx.param_types)?;
                 }
                 let plan = context::plan(&cx.state, ast).await?;
                 let optimized =
                     OptimizedQuery::new(catalog, cx.engine.optimize(&cx.state, &plan)?, self.param_types.len())?;
-                self.cached.lock().insert(optimized).clone()
+                self.optimized_query.lock().insert(optimized).clone()
             }
         };
         optimized.compile(&cx.state, &*cx.cluster);
@@ -122,7 +122,7 @@ impl Bound {
 
     /// Returns the columns that the query filters on.
     pub(super) fn filter_columns(&self) -> Vec<read::FilterColumns> {
-        self.cached
+        self.optimized_query
             .lock()
             .as_ref()
             .map(|optimized| read::FilterColumns::collect_from_plan(&optimized.plan))
@@ -190,7 +190,7 @@ impl Binder<'_> {
         let mut columns = vec![];
         let mut cached = None;
         let mut casts_parameters = false;
-        let locks = matches!(statement.as_ref(), Statement::Sql(ast) if locking::has_locking_clause(ast));
+        let has_locking_clause = matches!(statement.as_ref(), Statement::Sql(ast) if locking::has_locking_clause(ast));
         let materializes_ctes = match statement.as_ref() {
             Statement::Sql(ast) => volatile_ctes::needs_materialization(self.state, self.catalog, ast)?,
             _ => false,
@@ -202,20 +202,23 @@ impl Binder<'_> {
                         locking::check(self.catalog, query)?;
                     }
                     // Try the keyed path first, because it does not need the planner.
-                    match if locks { None } else { self.try_keyed_plan(&statement, &mut inferred)? } {
+                    match if has_locking_clause { None } else { self.try_keyed_plan(&statement, &mut inferred)? } {
                         Some(plan) => {
                             columns = plan.columns().to_vec();
                             Kind::Keyed(plan)
                         }
                         None => {
-                            let ast =
-                                if locks { locking::without_locks(ast.as_ref().clone()) } else { ast.as_ref().clone() };
+                            let ast = if has_locking_clause {
+                                locking::without_locks(ast.as_ref().clone())
+                            } else {
+                                ast.as_ref().clone()
+                            };
                             let planned = self
                                 .plan_query(ast, max_parameter_number(&statement), &declared, &mut inferred)
                                 .await?;
                             casts_parameters = planned.casts_parameters;
                             columns = columns_of(planned.plan.schema().as_arrow())?;
-                            if !locks {
+                            if !has_locking_clause {
                                 let reads_only_catalogs = describe::reads_catalogs_alone(&planned.plan);
                                 let plan = self.engine.optimize(self.state, &planned.plan)?;
                                 // The types of a UNION's branches are only unified during optimization.
@@ -231,16 +234,16 @@ impl Binder<'_> {
                 }
                 Ast::Query(query) => {
                     columns = self.bind_with(query, &mut inferred).await?;
-                    Kind::Change
+                    Kind::Dml
                 }
                 Ast::Insert(_) | Ast::Delete(_) => {
-                    columns = self.bind_change(ast, None, &mut inferred).await?;
-                    Kind::Change
+                    columns = self.bind_dml(ast, None, &mut inferred).await?;
+                    Kind::Dml
                 }
                 Ast::Update(_) => {
-                    columns = self.bind_change(ast, None, &mut inferred).await?;
+                    columns = self.bind_dml(ast, None, &mut inferred).await?;
                     keyed::Plan::of(self.state, self.catalog, statement.as_ref(), &mut inferred)?
-                        .map_or(Kind::Change, Kind::Keyed)
+                        .map_or(Kind::Dml, Kind::Keyed)
                 }
                 Ast::Explain { .. } => {
                     columns = vec![ResultColumn::new("QUERY PLAN", SqlType::Text)];
@@ -286,9 +289,9 @@ impl Binder<'_> {
             ));
         }
         let param_types = (0..count)
-            .map(|at| {
-                let declared = declared.get(at).cloned().flatten();
-                declared.or_else(|| inferred.get(&at).cloned()).unwrap_or(SqlType::Text)
+            .map(|param_index| {
+                let declared = declared.get(param_index).cloned().flatten();
+                declared.or_else(|| inferred.get(&param_index).cloned()).unwrap_or(SqlType::Text)
             })
             .collect();
         let cached = cached.map(|plan| OptimizedQuery::new(self.catalog.clone(), plan, count)).transpose()?;
@@ -299,14 +302,14 @@ impl Binder<'_> {
                 kind,
                 param_types,
                 oid_params,
-                locks,
+                has_locking_clause,
                 materializes_ctes,
                 identity: self.identity.clone(),
-                checked: PrivilegeCheckCache::default(),
-                tally: Mutex::default(),
+                privilege_check: PrivilegeCheckCache::default(),
+                stats_entry: Mutex::default(),
                 casts_parameters,
-                cached: Mutex::new(cached),
-                lifetimes: CachePolicyMemo::default(),
+                optimized_query: Mutex::new(cached),
+                cache_policy: CachePolicyMemo::default(),
             },
             columns,
         ))
@@ -318,10 +321,10 @@ impl Binder<'_> {
         statement: &Statement,
         inferred: &mut BTreeMap<usize, SqlType>,
     ) -> Result<Option<keyed::Plan>> {
-        let mut found = inferred.clone();
-        let plan = keyed::Plan::of(self.state, self.catalog, statement, &mut found)?;
+        let mut candidate_types = inferred.clone();
+        let plan = keyed::Plan::of(self.state, self.catalog, statement, &mut candidate_types)?;
         if plan.is_some() {
-            *inferred = found;
+            *inferred = candidate_types;
         }
         Ok(plan)
     }
@@ -337,17 +340,20 @@ impl Binder<'_> {
         describe::casts_of_parameters(&ast, inferred);
         let planned = self.plan_and_infer(ast.clone(), inferred).await;
         // A declared type or a cast can supply a type that the planner cannot infer.
-        let known_type = |at: usize| declared.get(at).cloned().flatten().or_else(|| inferred.get(&at).cloned());
-        let casts_help = match &planned {
-            Err(_) => count > 0 && (0..count).all(|at| known_type(at).is_some()),
-            Ok(plan) => describe::untyped(plan)?.into_iter().any(|at| known_type(at).is_some()),
+        let known_type = |param_index: usize| {
+            declared.get(param_index).cloned().flatten().or_else(|| inferred.get(&param_index).cloned())
         };
-        if !casts_help {
+        let needs_casts = match &planned {
+            Err(_) => count > 0 && (0..count).all(|param_index| known_type(param_index).is_some()),
+            Ok(plan) => describe::untyped(plan)?.into_iter().any(|param_index| known_type(param_index).is_some()),
+        };
+        if !needs_casts {
             return Ok(PlannedQuery { plan: planned?, casts_parameters: false });
         }
-        let types: Vec<SqlType> = (0..count).map(|at| known_type(at).unwrap_or(SqlType::Text)).collect();
+        let types: Vec<SqlType> =
+            (0..count).map(|param_index| known_type(param_index).unwrap_or(SqlType::Text)).collect();
         let mut ast = ast;
-        type_parameters(&mut ast, &types)?;
+        cast_parameters(&mut ast, &types)?;
         Ok(PlannedQuery { plan: self.plan_and_infer(ast, inferred).await?, casts_parameters: true })
     }
 
@@ -364,9 +370,10 @@ impl Binder<'_> {
     fn infer(&self, plan: &LogicalPlan, inferred: &mut BTreeMap<usize, SqlType>) -> Result<()> {
         describe::infer_others(plan, inferred)?;
         for (name, field) in plan.get_parameter_fields().map_err(read::map_error)? {
-            let at = name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).and_then(|n| n.checked_sub(1));
-            if let (Some(at), Some(ty)) = (at, field.and_then(|field| SqlType::of_field(&field))) {
-                inferred.entry(at).or_insert_with(|| ty.of_parameter());
+            let param_index =
+                name.strip_prefix('$').and_then(|n| n.parse::<usize>().ok()).and_then(|n| n.checked_sub(1));
+            if let (Some(param_index), Some(ty)) = (param_index, field.and_then(|field| SqlType::of_field(&field))) {
+                inferred.entry(param_index).or_insert_with(|| ty.parameter_type());
             }
         }
         Ok(())
@@ -375,8 +382,8 @@ impl Binder<'_> {
     /// Infers parameter types from `column <op> $n` in expressions over one table. Other parameters default to text,
     /// which is converted on assignment.
     fn infer_exprs(&self, table: &Table, exprs: &[&Expr], inferred: &mut BTreeMap<usize, SqlType>) {
-        struct Finder<'a>(&'a Table, &'a mut BTreeMap<usize, SqlType>);
-        impl Finder<'_> {
+        struct ParameterTypeFinder<'a>(&'a Table, &'a mut BTreeMap<usize, SqlType>);
+        impl ParameterTypeFinder<'_> {
             fn column(&self, e: &Expr) -> Option<SqlType> {
                 let ident = match e {
                     Expr::Identifier(i) => i,
@@ -385,10 +392,10 @@ impl Binder<'_> {
                     Expr::BinaryOp { left, right, .. } => return self.column(left).or_else(|| self.column(right)),
                     _ => return None,
                 };
-                self.0.position_of(&fold(ident)).map(|p| self.0.columns[p].ty.of_parameter())
+                self.0.position_of(&fold(ident)).map(|p| self.0.columns[p].ty.parameter_type())
             }
         }
-        impl Visitor for Finder<'_> {
+        impl Visitor for ParameterTypeFinder<'_> {
             type Break = ();
             fn pre_visit_expr(&mut self, e: &Expr) -> ControlFlow<()> {
                 let pairs: Vec<(&Expr, &Expr)> = match e {
@@ -409,7 +416,7 @@ impl Binder<'_> {
             }
         }
         for e in exprs {
-            let _ = syntax::visit(*e, &mut Finder(table, inferred));
+            let _ = syntax::visit(*e, &mut ParameterTypeFinder(table, inferred));
         }
         for e in exprs {
             describe::alternatives_to_columns(table, e, inferred);
@@ -429,19 +436,21 @@ impl Binder<'_> {
         match insert.source.as_ref().map(|s| s.body.as_ref()) {
             Some(SetExpr::Values(values)) => {
                 for row in &values.rows {
-                    for (expr, at) in row.content.iter().zip(&positions) {
+                    for (expr, column_position) in row.content.iter().zip(&positions) {
                         if let Some(n) = params::placeholder(expr) {
-                            inferred.entry(n).or_insert_with(|| table.columns[*at].ty.without_second_digits());
+                            inferred
+                                .entry(n)
+                                .or_insert_with(|| table.columns[*column_position].ty.without_second_digits());
                         }
                     }
                 }
             }
             Some(SetExpr::Select(select)) => {
-                for (item, at) in select.projection.iter().zip(&positions) {
+                for (item, column_position) in select.projection.iter().zip(&positions) {
                     if let SelectItem::UnnamedExpr(e) = item
                         && let Some(n) = params::placeholder(e)
                     {
-                        inferred.entry(n).or_insert_with(|| table.columns[*at].ty.without_second_digits());
+                        inferred.entry(n).or_insert_with(|| table.columns[*column_position].ty.without_second_digits());
                     }
                 }
             }
@@ -452,7 +461,7 @@ impl Binder<'_> {
 
     /// Infers the parameter types of a DML statement and returns its result columns. `with` is the enclosing WITH
     /// clause.
-    async fn bind_change(
+    async fn bind_dml(
         &self,
         ast: &Ast,
         with: Option<&With>,
@@ -475,11 +484,11 @@ impl Binder<'_> {
                 if let Some(table) = name.and_then(|n| self.table(n)) {
                     for a in &update.assignments {
                         if let AssignmentTarget::ColumnName(n) = &a.target
-                            && let Some(at) = params::placeholder(&a.value)
+                            && let Some(param_index) = params::placeholder(&a.value)
                             && let Some(ident) = n.0.last().and_then(|p| p.as_ident())
                             && let Some(p) = table.position_of(&fold(ident))
                         {
-                            inferred.insert(at, table.columns[p].ty.without_second_digits());
+                            inferred.insert(param_index, table.columns[p].ty.without_second_digits());
                         }
                     }
                     let exprs: Vec<&Expr> =
@@ -509,7 +518,7 @@ impl Binder<'_> {
             match dml::dml_body(&cte.query) {
                 Some(statement) => {
                     let inner = dml::with::merge_with_clauses(scope.as_ref(), cte.query.with.as_ref())?;
-                    let columns = self.bind_change(statement, inner.as_ref(), inferred).await?;
+                    let columns = self.bind_dml(statement, inner.as_ref(), inferred).await?;
                     if columns.is_empty() {
                         continue;
                     }
@@ -524,7 +533,7 @@ impl Binder<'_> {
         }
         let scope = scope.filter(|s| !s.cte_tables.is_empty());
         match dml::dml_body(query) {
-            Some(statement) => self.bind_change(statement, scope.as_ref(), inferred).await,
+            Some(statement) => self.bind_dml(statement, scope.as_ref(), inferred).await,
             None => {
                 let query = Query { with: scope, ..query.clone() };
                 let plan = context::plan(self.state, locking::without_locks(Ast::Query(Box::new(query)))).await?;
@@ -542,12 +551,12 @@ impl Binder<'_> {
         if !has_parameters(&ast) {
             return;
         }
-        let mut found = BTreeMap::new();
+        let mut candidate_types = BTreeMap::new();
         if let Ok(plan) = context::plan(self.state, ast).await
-            && self.infer(&plan, &mut found).is_ok()
+            && self.infer(&plan, &mut candidate_types).is_ok()
         {
-            for (at, ty) in found {
-                inferred.entry(at).or_insert(ty);
+            for (param_index, ty) in candidate_types {
+                inferred.entry(param_index).or_insert(ty);
             }
         }
     }
@@ -558,7 +567,7 @@ pub(super) fn has_parameters(ast: &Ast) -> bool {
 }
 
 /// Casts every parameter to its type.
-fn type_parameters(ast: &mut Ast, types: &[SqlType]) -> Result<()> {
+fn cast_parameters(ast: &mut Ast, types: &[SqlType]) -> Result<()> {
     struct ParameterCaster<'a>(&'a [SqlType]);
     impl VisitorMut for ParameterCaster<'_> {
         type Break = Error;
@@ -584,7 +593,7 @@ pub(super) fn max_parameter_number(statement: &Statement) -> usize {
         && !matches!(ast.as_ref(), Ast::Prepare { .. })
     {
         let _ = syntax::expressions(ast.as_ref(), |e| {
-            highest = params::placeholder(e).map_or(highest, |at| highest.max(at + 1));
+            highest = params::placeholder(e).map_or(highest, |param_index| highest.max(param_index + 1));
             ControlFlow::Continue(())
         });
     }

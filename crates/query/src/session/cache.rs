@@ -7,7 +7,7 @@
 use super::SqlSession;
 use super::bound::{Bound, Kind};
 use super::cache_entry::{decode, encode, hash};
-use super::dependence::is_relative_time;
+use super::dependencies::is_relative_time;
 use crate::clock;
 use crate::privileges::Identity;
 use atoll_model::{Catalog, CatalogVersion, Result, Row, SiteEngine, Value};
@@ -46,7 +46,7 @@ struct Key {
     sql: Arc<str>,
     /// The parameter types and values in `Debug` format. Different parameters always produce different strings.
     params: String,
-    who: Identity,
+    identity: Identity,
     catalog: CatalogVersion,
 }
 
@@ -94,9 +94,10 @@ impl ResultCache {
     pub(super) fn new(capacity: u64) -> Self {
         let entries = moka::sync::Cache::builder()
             .max_capacity(capacity)
-            .weigher(|lookup: &Key, result: &Arc<CachedResult>| {
-                let known = lookup.sql.len() + lookup.params.len() + result.fragments.len() * FRAGMENT_OVERHEAD_BYTES;
-                u32::try_from(result.bytes + (known + ENTRY_OVERHEAD_BYTES) as u64).unwrap_or(u32::MAX)
+            .weigher(|key: &Key, result: &Arc<CachedResult>| {
+                let variable_bytes =
+                    key.sql.len() + key.params.len() + result.fragments.len() * FRAGMENT_OVERHEAD_BYTES;
+                u32::try_from(result.bytes + (variable_bytes + ENTRY_OVERHEAD_BYTES) as u64).unwrap_or(u32::MAX)
             })
             .build();
         ResultCache {
@@ -130,10 +131,10 @@ impl ResultCache {
     /// creation time.
     pub(super) fn entries(&self, is_visible: impl Fn(&str) -> bool) -> Vec<Row> {
         let row = |(key, result): (Arc<Key>, Arc<CachedResult>)| {
-            let [user, sql] = [&key.who.current_user, &key.sql].map(|text| Value::Text(text.to_string()));
+            let [user, sql] = [&key.identity.current_user, &key.sql].map(|text| Value::Text(text.to_string()));
             vec![user, sql, crate::rows::number(result.bytes), Value::TimestampTz(result.created_at)]
         };
-        self.entries.iter().filter(|(key, _)| is_visible(&key.who.current_user)).map(row).collect()
+        self.entries.iter().filter(|(key, _)| is_visible(&key.identity.current_user)).map(row).collect()
     }
 
     /// Returns the cached result for a lookup, unless it has expired or a fragment that it read has changed.
@@ -144,7 +145,7 @@ impl ResultCache {
         columns: &[ResultColumn],
     ) -> Result<Option<Execution>> {
         txn.start_recording_reads();
-        let found = match &lookup.server {
+        let candidate = match &lookup.server {
             Some((server, text)) => {
                 let bytes = server.get(hash(text.as_bytes())).await;
                 bytes.and_then(|bytes| decode(text, &bytes, &txn.catalog())).map(Arc::new)
@@ -152,11 +153,11 @@ impl ResultCache {
             None => self.entries.get(&lookup.key),
         };
         // The entry may have been stored by a session with a longer TTL.
-        let found = found.filter(|result| {
+        let candidate = candidate.filter(|result| {
             u128::from(clock::now().abs_diff(result.created_at)) < lookup.ttl.as_micros()
                 && result.created_at > self.cleared_at.load(Ordering::Relaxed)
         });
-        if let Some(result) = found
+        if let Some(result) = candidate
             && txn.versions(&result.fragments).await?.as_ref() == Some(&result.versions)
         {
             self.hits.fetch_add(1, Ordering::Relaxed);
@@ -180,9 +181,9 @@ impl ResultCache {
         &self,
         lookup: CacheLookup,
         txn: &dyn Transaction,
-        found: Execution,
+        execution: Execution,
     ) -> Result<Execution> {
-        Ok(match found {
+        Ok(match execution {
             Execution::Batches { columns, schema, mut stream, tag } => {
                 let (mut batches, mut bytes) = (vec![], 0);
                 while let Some(batch) = stream.try_next().await? {
@@ -239,7 +240,7 @@ impl SqlSession {
         if session_ttl.is_some_and(|session_ttl| session_ttl.is_zero())
             || session_ttl.is_none() && catalog.cache_ttls.is_empty()
             || !is_query
-            || bound.locks
+            || bound.has_locking_clause
             || bound.materializes_ctes
             || txn.options().isolation != Isolation::ReadCommitted
             // With site-level read consistency, a committed write may not be visible at every site yet.
@@ -251,12 +252,12 @@ impl SqlSession {
         }
         let Some(policy) = self.cache_policy(&catalog, bound)? else { return Ok(None) };
         // A key lookup at an embedded site is as fast as the cache.
-        let is_quick = matches!(bound.kind, Kind::Keyed(_)) && !policy.reads_external_database;
-        let Some(ttl) = session_ttl.or(policy.table_ttl).filter(|_| !is_quick) else { return Ok(None) };
+        let is_embedded_key_lookup = matches!(bound.kind, Kind::Keyed(_)) && !policy.reads_external_database;
+        let Some(ttl) = session_ttl.or(policy.table_ttl).filter(|_| !is_embedded_key_lookup) else { return Ok(None) };
         let key = Key {
             sql: prepared.sql.clone(),
             params: format!("{:?} {params:?}", bound.param_types),
-            who: self.identity().clone(),
+            identity: self.identity().clone(),
             catalog: catalog.version,
         };
         let Some(site) = catalog.service_of(SiteEngine::Redis) else {
@@ -264,36 +265,37 @@ impl SqlSession {
         };
         // Version numbers of fragments in external databases are reset when the process restarts, so the key includes
         // the incarnation.
-        let incarnation = policy.reads_external_database.then_some(self.engine.cache.incarnation);
-        let text = format!("{} {} {incarnation:?} {key:?}", env!("CARGO_PKG_VERSION"), key.who.zone.name());
+        let incarnation = policy.reads_external_database.then_some(self.engine.result_cache.incarnation);
+        let text = format!("{} {} {incarnation:?} {key:?}", env!("CARGO_PKG_VERSION"), key.identity.zone.name());
         Ok(Some(CacheLookup { key, ttl, server: Some((self.engine.external.services()?.cache(site)?, text)) }))
     }
 
     fn cache_policy(&self, catalog: &Arc<Catalog>, bound: &Bound) -> Result<Option<CachePolicy>> {
-        if let Some((of, known)) = &*bound.lifetimes.lock()
-            && Arc::ptr_eq(of, catalog)
+        if let Some((memo_catalog, memo_policy)) = &*bound.cache_policy.lock()
+            && Arc::ptr_eq(memo_catalog, catalog)
         {
-            return Ok(*known);
+            return Ok(*memo_policy);
         }
-        let found = match bound.statement.as_ref() {
+        let dependencies = match bound.statement.as_ref() {
             crate::pg::parse::Statement::Sql(ast) if matches!(**ast, Ast::Query(_)) => {
                 self.query_dependencies(catalog, ast)?
             }
             _ => None,
         };
-        let policy = found.map(|on| {
+        let policy = dependencies.map(|dependencies| {
             let ttl = |id| catalog.cache_ttls.get(id).copied().map(Duration::from_secs);
-            let is_database = |site| catalog.sites.get(site).is_some_and(|site| site.engine != SiteEngine::Embedded);
-            let tables = on.tables.iter().filter_map(|id| catalog.tables.get(id));
+            let is_external_database =
+                |site| catalog.sites.get(site).is_some_and(|site| site.engine != SiteEngine::Embedded);
+            let tables = dependencies.tables.iter().filter_map(|id| catalog.tables.get(id));
             CachePolicy {
-                table_ttl: on.tables.iter().map(ttl).min().flatten(),
+                table_ttl: dependencies.tables.iter().map(ttl).min().flatten(),
                 reads_external_database: tables
                     .flat_map(|table| &table.fragments)
                     .flat_map(|fragment| &fragment.replicas)
-                    .any(is_database),
+                    .any(is_external_database),
             }
         });
-        *bound.lifetimes.lock() = Some((catalog.clone(), policy));
+        *bound.cache_policy.lock() = Some((catalog.clone(), policy));
         Ok(policy)
     }
 }

@@ -22,13 +22,13 @@ pub(super) fn hash(bytes: &[u8]) -> u64 {
 }
 
 pub(super) fn encode(key: &str, result: &CachedResult) -> Option<Vec<u8>> {
-    let read = result
+    let fragment_versions = result
         .fragments
         .iter()
         .zip(&result.versions)
-        .map(|(fragment, version)| (fragment.table.id, fragment.at, version.site, version.number));
+        .map(|(fragment, version)| (fragment.table.id, fragment.position, version.site, version.number));
     let values = if let CachedRows::Values(rows) = &result.rows { Some(rows.clone()) } else { None };
-    let head: EntryHeader = (key.to_owned(), result.created_at, read.collect(), values);
+    let head: EntryHeader = (key.to_owned(), result.created_at, fragment_versions.collect(), values);
     let mut bytes = serde_json::to_vec(&head).ok()?;
     // Do not cache the result if JSON does not round-trip its floating-point values.
     serde_json::from_slice::<EntryHeader>(&bytes).ok().filter(|parsed| *parsed == head)?;
@@ -42,13 +42,13 @@ pub(super) fn encode(key: &str, result: &CachedResult) -> Option<Vec<u8>> {
 }
 
 pub(super) fn decode(key: &str, bytes: &[u8], catalog: &Catalog) -> Option<CachedResult> {
-    let (bytes, _) = bytes.split_last_chunk().filter(|(bytes, sum)| hash(bytes).to_le_bytes() == **sum)?;
+    let (bytes, _) = bytes.split_last_chunk().filter(|(bytes, checksum)| hash(bytes).to_le_bytes() == **checksum)?;
     let (head, batches) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n')? + 1);
     let (_, created_at, fragments, values) =
         serde_json::from_slice::<EntryHeader>(head).ok().filter(|head| head.0 == key)?;
-    let fragment = |(table, at, site, number)| {
-        let table = catalog.tables.get(&table).filter(|table| at < table.fragments.len())?.clone();
-        Some((FragmentRef { table, at }, FragmentVersion { site, number }))
+    let fragment = |(table, fragment_index, site, number)| {
+        let table = catalog.tables.get(&table).filter(|table| fragment_index < table.fragments.len())?.clone();
+        Some((FragmentRef { table, position: fragment_index }, FragmentVersion { site, number }))
     };
     let (fragments, versions) = fragments.into_iter().map(fragment).collect::<Option<_>>()?;
     let rows = match values {

@@ -28,8 +28,8 @@ pub(crate) struct CallStats {
     fragments: AtomicU64,
     sites: AtomicU64,
     /// The total duration of all calls in microseconds.
-    total: AtomicU64,
-    longest: AtomicU64,
+    total_micros: AtomicU64,
+    max_micros: AtomicU64,
     histogram: [AtomicU64; BUCKET_COUNT],
     /// The end time of the last call, or the creation time, in microseconds since the Unix epoch.
     last: AtomicI64,
@@ -78,23 +78,23 @@ fn bucket_upper_bound(bucket: usize) -> u64 {
 
 impl Default for CallStats {
     fn default() -> Self {
-        let [failed, rows, fragments, sites, total, longest] = Default::default();
+        let [failed, rows, fragments, sites, total_micros, max_micros] = Default::default();
         let histogram = std::array::from_fn(|_| 0.into());
-        CallStats { failed, rows, fragments, sites, total, longest, histogram, last: clock::now().into() }
+        CallStats { failed, rows, fragments, sites, total_micros, max_micros, histogram, last: clock::now().into() }
     }
 }
 
 impl CallStats {
     /// Records a call that ended at `now`.
     pub(super) fn add(&self, call: Call, now: i64) {
-        let took = u64::try_from(call.duration.as_micros()).unwrap_or(u64::MAX);
-        self.histogram[bucket_of(took)].fetch_add(1, Relaxed);
+        let micros = u64::try_from(call.duration.as_micros()).unwrap_or(u64::MAX);
+        self.histogram[bucket_of(micros)].fetch_add(1, Relaxed);
         self.failed.fetch_add(call.failed.into(), Relaxed);
         self.rows.fetch_add(call.rows, Relaxed);
         self.fragments.fetch_add(call.fragments, Relaxed);
         self.sites.fetch_add(call.sites, Relaxed);
-        self.total.fetch_add(took, Relaxed);
-        self.longest.fetch_max(took, Relaxed);
+        self.total_micros.fetch_add(micros, Relaxed);
+        self.max_micros.fetch_max(micros, Relaxed);
         self.last.store(now, Relaxed);
     }
 
@@ -113,7 +113,7 @@ impl CallStats {
 
     fn read(&self, get: impl Fn(&AtomicU64) -> u64) -> Totals {
         let histogram = self.histogram.each_ref().map(&get);
-        let (calls, longest, mut cumulative) = (histogram.iter().sum::<u64>(), get(&self.longest), 0);
+        let (calls, longest, mut cumulative) = (histogram.iter().sum::<u64>(), get(&self.max_micros), 0);
         let p95 = histogram.iter().position(|count| {
             cumulative += count;
             cumulative >= calls - calls / 20
@@ -124,7 +124,7 @@ impl CallStats {
             rows: get(&self.rows),
             fragments: get(&self.fragments),
             sites: get(&self.sites),
-            total_ms: get(&self.total) as f64 / 1e3,
+            total_ms: get(&self.total_micros) as f64 / 1e3,
             max_ms: longest as f64 / 1e3,
             p95_ms: p95.map_or(0, bucket_upper_bound).min(longest) as f64 / 1e3,
             last: self.last(),
@@ -139,13 +139,13 @@ mod tests {
     #[test]
     fn percentile_is_at_most_a_quarter_too_high() {
         for micros in (0..5000).chain((13..29).map(|power| 1 << power)) {
-            let tally = CallStats::default();
+            let stats = CallStats::default();
             for took in [vec![0; 94], vec![micros], vec![1 << 40; 5]].concat() {
-                tally.add(Call { duration: Duration::from_micros(took), ..Call::default() }, 0);
+                stats.add(Call { duration: Duration::from_micros(took), ..Call::default() }, 0);
             }
-            let p95 = (tally.take().p95_ms * 1e3).round() as u64;
+            let p95 = (stats.take().p95_ms * 1e3).round() as u64;
             assert!((micros..=micros + micros / 4).contains(&p95), "{micros}: {p95}");
-            assert_eq!(tally.totals().p95_ms(), Value::Null);
+            assert_eq!(stats.totals().p95_ms(), Value::Null);
         }
     }
 }

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 impl SqlSession {
-    pub(super) async fn change(
+    pub(super) async fn execute_dml(
         &mut self,
         txn: &Arc<dyn Transaction>,
         bound: &Arc<Bound>,
@@ -22,13 +22,13 @@ impl SqlSession {
         params: Vec<Value>,
     ) -> Result<Execution> {
         let cx = self.context(txn, bound, params)?;
-        let (tag, changed) = run_dml(&cx, bound).await?;
-        Ok(match changed.returned {
+        let (tag, result) = run_dml(&cx, bound).await?;
+        Ok(match result.returning_output {
             Some((columns, rows)) => {
                 check_result_types(prepared, columns.iter().map(|c| &c.ty))?;
                 Execution::Rows { columns, rows, tag }
             }
-            None => Execution::Done { tag, rows: Some(changed.rows) },
+            None => Execution::Done { tag, rows: Some(result.rows) },
         })
     }
 }
@@ -40,10 +40,10 @@ pub(super) async fn run_dml(cx: &StatementContext, bound: &Bound) -> Result<(&'s
     };
     let mut ast = Cow::Borrowed(ast.as_ref());
     // VALUES lists read parameters directly. All other statements need them substituted as literals.
-    if bound.locks || bound.materializes_ctes || !matches!(*ast, Ast::Insert(_)) {
+    if bound.has_locking_clause || bound.materializes_ctes || !matches!(*ast, Ast::Insert(_)) {
         dml::params::substitute(ast.to_mut(), &cx.param_types, &cx.params)?;
     }
-    if bound.locks {
+    if bound.has_locking_clause {
         locking::materialize_locking_subqueries(cx, ast.to_mut()).await?;
     }
     if bound.materializes_ctes {

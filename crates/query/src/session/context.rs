@@ -32,32 +32,32 @@ pub(crate) struct SequenceValues {
 }
 
 /// The name of the row number column used to evaluate constant expressions. No expression can reference it by accident.
-const ROW: &str = "\u{1}row";
+const ROW_NUMBER_COLUMN: &str = "\u{1}row";
 
 /// The context of a running statement.
 #[derive(Clone)]
 pub(crate) struct StatementContext {
     pub(crate) engine: Arc<Engine>,
-    pub(crate) access: Arc<SessionView>,
+    pub(crate) session_view: Arc<SessionView>,
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) txn: Arc<dyn Transaction>,
     /// The planner state for the transaction's catalog.
     pub(crate) state: Arc<SessionState>,
     /// The planner state in which hidden columns are visible.
-    pub(crate) hidden: Arc<SessionState>,
+    pub(crate) state_with_hidden_columns: Arc<SessionState>,
     pub(crate) param_types: Arc<[SqlType]>,
     pub(crate) params: Arc<[Value]>,
     pub(crate) canceller: Arc<Canceller>,
     pub(crate) sequences: Arc<Mutex<SequenceValues>>,
     /// True if ON CONFLICT DO UPDATE may change a row more than once, because each input row represents a separate
     /// statement.
-    pub(crate) repeats_upserts: bool,
+    pub(crate) allows_repeated_upserts: bool,
 }
 
 impl StatementContext {
     /// Returns the session's time zone.
     pub(crate) fn zone(&self) -> &Zone {
-        &self.access.identity.zone
+        &self.session_view.identity.zone
     }
 
     /// Returns the type and value of a parameter, or `None` if the expression is not a parameter.
@@ -65,10 +65,10 @@ impl StatementContext {
     /// # Errors
     /// `UndefinedParameter`.
     pub(crate) fn parameter(&self, expr: &AstExpr) -> Result<Option<(SqlType, Value)>> {
-        let Some(at) = params::placeholder(expr) else { return Ok(None) };
-        match (self.param_types.get(at), self.params.get(at)) {
+        let Some(param_index) = params::placeholder(expr) else { return Ok(None) };
+        match (self.param_types.get(param_index), self.params.get(param_index)) {
             (Some(ty), Some(value)) => Ok(Some((ty.clone(), value.clone()))),
-            _ => Err(params::undefined(at)),
+            _ => Err(params::undefined(param_index)),
         }
     }
 
@@ -89,10 +89,10 @@ impl StatementContext {
     }
 
     fn to_physical(&self, expr: Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
-        let running;
+        let session_state;
         let state = if pg::expression_depends_on_session(&expr) {
-            running = self.engine.with_session_access(&self.state, self.access.clone());
-            &running
+            session_state = self.engine.with_session_access(&self.state, self.session_view.clone());
+            &session_state
         } else {
             self.state.as_ref()
         };
@@ -108,7 +108,7 @@ impl StatementContext {
         if count == 1 && (sql.contains('$') || sql.to_ascii_lowercase().contains("select")) {
             return self.query_rows(&format!("SELECT {sql}")).await;
         }
-        self.constants(ExprSource::Statement, sql, count)
+        self.evaluate_repeatedly(ExprSource::Statement, sql, count)
     }
 
     /// Evaluates a column's DEFAULT for `count` rows.
@@ -116,11 +116,11 @@ impl StatementContext {
     /// # Errors
     /// Returns errors from binding or evaluating the expression.
     pub(crate) fn evaluate_default(&self, sql: &str, count: usize) -> Result<(Vec<SqlType>, Vec<Row>)> {
-        self.constants(ExprSource::Definition, sql, count)
+        self.evaluate_repeatedly(ExprSource::Definition, sql, count)
     }
 
-    fn constants(&self, source: ExprSource, sql: &str, count: usize) -> Result<(Vec<SqlType>, Vec<Row>)> {
-        let (types, schema) = (vec![SqlType::Int8], rows::schema_of([(ROW, &SqlType::Int8)]));
+    fn evaluate_repeatedly(&self, source: ExprSource, sql: &str, count: usize) -> Result<(Vec<SqlType>, Vec<Row>)> {
+        let (types, schema) = (vec![SqlType::Int8], rows::schema_of([(ROW_NUMBER_COLUMN, &SqlType::Int8)]));
         let df_schema = DFSchema::try_from(schema.clone()).map_err(read::map_error)?;
         let expr = self.to_physical(bind(&self.state, sql, &df_schema, source)?, &df_schema)?;
         let numbers: Vec<Row> = (0..count as i64).map(|n| vec![Value::Int8(n)]).collect();
@@ -142,7 +142,7 @@ impl StatementContext {
     pub(crate) async fn query_rows_with_hidden(&self, sql: &str) -> Result<(SchemaRef, Vec<Row>)> {
         let mut ast = crate::session::sql::parse_one(sql)?;
         params::substitute(&mut ast, &self.param_types, &self.params)?;
-        self.rows_of_ast(&self.hidden, ast).await
+        self.rows_of_ast(&self.state_with_hidden_columns, ast).await
     }
 
     async fn rows_of(&self, state: &Arc<SessionState>, sql: &str) -> Result<(Vec<SqlType>, Vec<Row>)> {
@@ -157,7 +157,7 @@ impl StatementContext {
     /// # Errors
     /// Returns errors from planning or executing the query.
     pub(crate) async fn rows_of_query(&self, query: Query, with_hidden: bool) -> Result<(Vec<SqlType>, Vec<Row>)> {
-        let state = if with_hidden { &self.hidden } else { &self.state };
+        let state = if with_hidden { &self.state_with_hidden_columns } else { &self.state };
         let (schema, rows) = self.rows_of_ast(state, Ast::Query(Box::new(query))).await?;
         Ok((types_of(&schema)?, rows))
     }
@@ -204,22 +204,26 @@ impl StatementContext {
     }
 
     async fn execute_in(&self, state: &Arc<SessionState>, plan: &LogicalPlan) -> Result<(SchemaRef, BatchStream)> {
-        let interrupt = Interrupt::new(self.canceller.clone(), self.access.settings.statement_timeout());
-        let state = self.running_state(state, plan);
+        let interrupt = Interrupt::new(self.canceller.clone(), self.session_view.settings.statement_timeout());
+        let state = self.execution_state(state, plan);
         self.engine.execute(&state, plan, self.txn.clone(), Some(Arc::new(interrupt))).await
     }
 
     /// Returns the planner state for executing `plan`. It gives access to the session if the plan's functions need it.
-    pub(crate) fn running_state<'s>(&self, state: &'s Arc<SessionState>, plan: &LogicalPlan) -> Cow<'s, SessionState> {
+    pub(crate) fn execution_state<'s>(
+        &self,
+        state: &'s Arc<SessionState>,
+        plan: &LogicalPlan,
+    ) -> Cow<'s, SessionState> {
         if pg::plan_depends_on_session(plan) {
-            Cow::Owned(self.engine.with_session_access(state, self.access.clone()))
+            Cow::Owned(self.engine.with_session_access(state, self.session_view.clone()))
         } else {
             Cow::Borrowed(state)
         }
     }
 
     /// Records a sequence's value for `currval` and `lastval`.
-    pub(crate) fn note_sequence(&self, sequence: RelationId, value: i64) {
+    pub(crate) fn record_sequence_value(&self, sequence: RelationId, value: i64) {
         let mut sequences = self.sequences.lock();
         sequences.by_sequence.insert(sequence, value);
         sequences.last = Some(value);

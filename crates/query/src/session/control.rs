@@ -49,7 +49,7 @@ pub(crate) fn is_control(ast: &Ast) -> bool {
 }
 
 /// Returns true if a control statement runs no other statement and does not block, except on a commit.
-pub(super) fn is_brief(statement: &Statement) -> bool {
+pub(super) fn is_short_control(statement: &Statement) -> bool {
     let Statement::Sql(ast) = statement else { return false };
     matches!(
         ast.as_ref(),
@@ -158,7 +158,7 @@ impl SqlSession {
                     Statement::Splitting(statement) => self.split(statement).await,
                     Statement::Repair(repair) => self.repair(repair).await,
                     Statement::AddNode(address) => self.add_node(address).await,
-                    Statement::Rebalance(order) => self.rebalance(*order).await,
+                    Statement::Rebalance(rebalance) => self.rebalance(*rebalance).await,
                     Statement::Analyze { tables } => self.check_tables_exist(tables).and_then(|()| done("ANALYZE")),
                     Statement::CreateExtension => done("CREATE EXTENSION"),
                     _ => done("CHECKPOINT"),
@@ -200,11 +200,11 @@ impl SqlSession {
                 if !self.current.is_failed() {
                     self.materialize_cursors().await?;
                 }
-                let (at, settings) = self.current.rollback_to(&fold(name))?;
+                let (savepoint_index, settings) = self.current.rollback_to(&fold(name))?;
                 self.pending_settings.lock().clear();
                 Arc::make_mut(&mut self.settings).restore(&settings);
-                self.end_cursors_since(at);
-                self.advisory.rollback_to_savepoint(at).await;
+                self.end_cursors_since(savepoint_index);
+                self.advisory.rollback_to_savepoint(savepoint_index).await;
                 done("ROLLBACK")
             }
             Ast::Savepoint { name } => {
@@ -216,12 +216,12 @@ impl SqlSession {
                 done("RELEASE")
             }
             Ast::Set(set) => {
-                self.settings_before.get_or_insert_with(|| self.settings.clone());
+                self.settings_at_begin.get_or_insert_with(|| self.settings.clone());
                 self.set(set)?;
                 done("SET")
             }
             Ast::Reset(reset) => {
-                self.settings_before.get_or_insert_with(|| self.settings.clone());
+                self.settings_at_begin.get_or_insert_with(|| self.settings.clone());
                 match &reset.reset {
                     Reset::ALL => Arc::make_mut(&mut self.settings).reset(),
                     Reset::ConfigurationParameter(name) if name.to_string().eq_ignore_ascii_case("role") => {
@@ -243,7 +243,7 @@ impl SqlSession {
                 }
                 match object_type {
                     DiscardObject::ALL => {
-                        self.settings_before.get_or_insert_with(|| self.settings.clone());
+                        self.settings_at_begin.get_or_insert_with(|| self.settings.clone());
                         self.set_role(None, false)?;
                         self.advisory.call(AdvisoryCall::UnlockAll, 0, Duration::ZERO).await?;
                         Arc::make_mut(&mut self.settings).reset();
@@ -327,22 +327,22 @@ impl SqlSession {
     async fn execute_params(
         &mut self,
         types: &[SqlType],
-        given: &[Expr],
+        arguments: &[Expr],
         bound: &Bound,
         values: &[Value],
     ) -> Result<Vec<Value>> {
-        if given.len() != types.len() {
+        if arguments.len() != types.len() {
             return Err(Error::new(
                 ErrorKind::Syntax,
                 format!(
                     "wrong number of parameters for prepared statement: expected {}, got {}",
                     types.len(),
-                    given.len()
+                    arguments.len()
                 ),
             ));
         }
-        let mut params = Vec::with_capacity(given.len());
-        for (expr, ty) in given.iter().zip(types) {
+        let mut params = Vec::with_capacity(arguments.len());
+        for (expr, ty) in arguments.iter().zip(types) {
             let (from, value) = match params::plain_literal(expr) {
                 Some(typed) => typed,
                 None => {
@@ -354,17 +354,17 @@ impl SqlSession {
                     (from.pop().unwrap_or(SqlType::Text), rows.pop().and_then(|mut r| r.pop()).unwrap_or(Value::Null))
                 }
             };
-            params.push(crate::dml::assign::parameter(value, &from, ty, &self.identity().zone)?);
+            params.push(crate::dml::assign::convert_parameter(value, &from, ty, &self.identity().zone)?);
         }
         Ok(params)
     }
 
-    fn warn_outside_block(&mut self, chain: bool, what: &str) -> Result<()> {
+    fn warn_outside_block(&mut self, chain: bool, command: &str) -> Result<()> {
         if !self.current.is_explicit() {
             if chain {
                 return Err(Error::new(
                     ErrorKind::NoActiveTransaction,
-                    format!("{what} AND CHAIN can only be used in transaction blocks"),
+                    format!("{command} AND CHAIN can only be used in transaction blocks"),
                 ));
             }
             self.notice("WARNING", "25P01", "there is no transaction in progress");
@@ -377,7 +377,7 @@ impl SqlSession {
         if chain {
             let options = options.unwrap_or_else(|| self.options());
             self.block_options = Some(options);
-            self.settings_before = Some(self.settings.clone());
+            self.settings_at_begin = Some(self.settings.clone());
             let cluster = self.engine.cluster.clone();
             self.current.begin_block(|| cluster.begin(options));
         }
@@ -431,7 +431,7 @@ impl SqlSession {
         }
         let mut options = self.block_options.unwrap_or_else(|| self.options());
         apply_modes(&mut options, modes)?;
-        self.settings_before.get_or_insert_with(|| self.settings.clone());
+        self.settings_at_begin.get_or_insert_with(|| self.settings.clone());
         self.block_options = Some(options);
         let cluster = self.engine.cluster.clone();
         self.current.begin_block(|| cluster.begin(options));
@@ -441,8 +441,8 @@ impl SqlSession {
     fn show(&mut self, variable: &[Ident]) -> Result<Execution> {
         self.apply_clock_changes();
         let name = setting_name(variable);
-        let begun = self.current.txn().map(|txn| txn.options());
-        let options = begun.or(self.block_options).unwrap_or_else(|| self.options());
+        let current_options = self.current.txn().map(|txn| txn.options());
+        let options = current_options.or(self.block_options).unwrap_or_else(|| self.options());
         if name == "all" {
             let row = |(name, value): (&str, &str)| {
                 let value = settings::mode(&options, name).unwrap_or(value);
@@ -451,8 +451,8 @@ impl SqlSession {
             let rows = self.settings.all().map(row).collect();
             return Ok(Execution::Rows { columns: show_columns(variable), rows, tag: "SHOW" });
         }
-        let special = super::leaderless::clock_setting(&name, &self.clock, &*self.engine.cluster);
-        if let Some(value) = special.or_else(|| settings::mode(&options, &name).map(str::to_owned)) {
+        let clock_value = super::leaderless::clock_setting(&name, &self.clock, &*self.engine.cluster);
+        if let Some(value) = clock_value.or_else(|| settings::mode(&options, &name).map(str::to_owned)) {
             return Ok(text_rows(&name, vec![value], "SHOW"));
         }
         Ok(text_rows(&Settings::display_name(&name), vec![self.settings.get(&name)?.to_owned()], "SHOW"))

@@ -58,24 +58,24 @@ impl SqlSession {
         let CopySource::Table { table_name, columns } = source else {
             return Err(Error::new(ErrorKind::Syntax, "COPY with a query only supports TO STDOUT"));
         };
-        let table = dml::target(&txn.catalog(), table_name)?;
+        let table = dml::target_table(&txn.catalog(), table_name)?;
         txn.lock_table(&table, TableLock::Write).await?;
         let positions: Vec<usize> = if columns.is_empty() {
             (0..table.columns.len()).filter(|p| !table.columns[*p].hidden).collect()
         } else {
             columns.iter().map(|c| dml::column_position(&table, c)).collect::<Result<_>>()?
         };
-        for (i, at) in positions.iter().enumerate() {
-            if positions[..i].contains(at) {
+        for (i, position) in positions.iter().enumerate() {
+            if positions[..i].contains(position) {
                 return Err(Error::new(
                     ErrorKind::DuplicateColumn,
-                    format!("column \"{}\" specified more than once", table.columns[*at].name),
+                    format!("column \"{}\" specified more than once", table.columns[*position].name),
                 ));
             }
         }
-        let chosen: Vec<_> = positions.iter().map(|p| &table.columns[*p]).collect();
-        let schema = rows::schema_of(chosen.iter().map(|c| (c.name.as_str(), &c.ty)));
-        let result = chosen.iter().map(|c| ResultColumn::new(c.name.clone(), c.ty.clone())).collect();
+        let target_columns: Vec<_> = positions.iter().map(|p| &table.columns[*p]).collect();
+        let schema = rows::schema_of(target_columns.iter().map(|c| (c.name.as_str(), &c.ty)));
+        let result = target_columns.iter().map(|c| ResultColumn::new(c.name.clone(), c.ty.clone())).collect();
         Ok(Execution::CopyIn(Box::new(CopyIn {
             options,
             table: names::relation(table_name)?,
@@ -92,9 +92,9 @@ fn copy_options(options: &[CopyOption], legacy: &[CopyLegacyOption]) -> Result<C
     let binary = options.iter().any(|o| matches!(o, CopyOption::Format(f) if fold(f) == "binary"))
         || legacy.iter().any(|o| matches!(o, CopyLegacyOption::Binary));
     if binary {
-        let lines =
+        let is_text_option =
             |o: &&CopyOption| matches!(o, CopyOption::Delimiter(_) | CopyOption::Null(_) | CopyOption::Header(_));
-        if let Some(option) = options.iter().find(lines) {
+        if let Some(option) = options.iter().find(is_text_option) {
             return Err(Error::new(ErrorKind::Syntax, format!("cannot specify {option} in BINARY mode")));
         }
     }
@@ -111,9 +111,9 @@ fn copy_options(options: &[CopyOption], legacy: &[CopyLegacyOption]) -> Result<C
         escape: b'"',
     };
     let mut escape = None;
-    let byte = |c: char, what: &str| {
+    let byte = |c: char, option_name: &str| {
         u8::try_from(c).ok().filter(u8::is_ascii).ok_or_else(|| {
-            Error::new(ErrorKind::NotSupported, format!("COPY {what} must be a single one-byte character"))
+            Error::new(ErrorKind::NotSupported, format!("COPY {option_name} must be a single one-byte character"))
         })
     };
     for option in options {

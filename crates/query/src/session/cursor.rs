@@ -45,10 +45,10 @@ pub(crate) struct Cursor {
     /// True for WITH HOLD, which lets the cursor outlive its transaction.
     pub(super) hold: bool,
     /// True once the declaring transaction has committed.
-    held: bool,
+    is_committed: bool,
     /// The number of savepoints that existed when the cursor was declared. Rolling back to one of them closes the
     /// cursor.
-    depth: usize,
+    savepoint_depth: usize,
 }
 
 impl Cursor {
@@ -79,8 +79,8 @@ impl Cursor {
     }
 
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        let Some(rest) = &mut self.unread else { return Ok(None) };
-        let batch = rest.try_next().await?;
+        let Some(unread) = &mut self.unread else { return Ok(None) };
+        let batch = unread.try_next().await?;
         if batch.is_none() {
             self.unread = None;
         }
@@ -175,7 +175,7 @@ impl SqlSession {
             _ => return Err(Error::internal("cursor query did not return a result set")),
         };
         let columns = bound::columns_of(&schema)?;
-        let depth = self.current.savepoints();
+        let savepoint_depth = self.current.savepoints();
         let (sql, declared_at, binary) = (sql.clone(), crate::clock::now(), *binary == Some(true));
         let cursor = Cursor {
             sql,
@@ -186,8 +186,8 @@ impl SqlSession {
             buffered: VecDeque::new(),
             unread: Some(stream),
             hold,
-            held: false,
-            depth,
+            is_committed: false,
+            savepoint_depth,
         };
         self.cursors.insert(name, cursor);
         if hold && !self.current.is_explicit() {
@@ -216,7 +216,7 @@ impl SqlSession {
             let buffered: Vec<Result<RecordBatch>> = cursor.buffered.drain(..).map(Ok).collect();
             let buffered = futures::stream::iter(buffered);
             match cursor.unread.take() {
-                Some(rest) => buffered.chain(rest).boxed(),
+                Some(unread) => buffered.chain(unread).boxed(),
                 None => buffered.boxed(),
             }
         } else {
@@ -251,15 +251,15 @@ impl SqlSession {
 
     /// Closes cursors at the end of a transaction. Cursors declared WITH HOLD survive a commit.
     pub(super) fn end_cursors(&mut self, committed: bool) {
-        self.cursors.retain(|_, c| c.held || (committed && c.hold));
+        self.cursors.retain(|_, c| c.is_committed || (committed && c.hold));
         for cursor in self.cursors.values_mut() {
-            cursor.held = true;
+            cursor.is_committed = true;
         }
     }
 
     /// Closes the cursors that were declared after the savepoint with the given index.
-    pub(super) fn end_cursors_since(&mut self, at: usize) {
-        self.cursors.retain(|_, c| c.held || c.depth <= at);
+    pub(super) fn end_cursors_since(&mut self, savepoint_index: usize) {
+        self.cursors.retain(|_, c| c.is_committed || c.savepoint_depth <= savepoint_index);
     }
 
     /// Returns an error if the current transaction has failed.

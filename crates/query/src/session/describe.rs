@@ -49,7 +49,7 @@ fn parameter_number(name: &str) -> Option<usize> {
 /// What comparisons do not tell: in `expression = ANY($n)` it is an array of the expression's type, in `coalesce($n, expression)` that type.
 pub(super) fn infer_others(plan: &LogicalPlan, inferred: &mut BTreeMap<usize, SqlType>) -> Result<()> {
     plan.apply_with_subqueries(|node| {
-        let schema = crate::expressions::inputs(node);
+        let schema = crate::expressions::input_schema(node);
         node.apply_expressions(|e| {
             e.apply(|e| {
                 if let Planned::ScalarFunction(f) = e
@@ -58,7 +58,7 @@ pub(super) fn infer_others(plan: &LogicalPlan, inferred: &mut BTreeMap<usize, Sq
                     && let Some(at) = parameter_number(&p.id)
                     && let Some(ty) = item.to_field(&schema).ok().and_then(|(_, f)| SqlType::of_field(&f))
                 {
-                    inferred.entry(at).or_insert_with(|| SqlType::Array(Box::new(ty.of_parameter())));
+                    inferred.entry(at).or_insert_with(|| SqlType::Array(Box::new(ty.parameter_type())));
                 }
                 let alternatives: Vec<&Planned> = match e {
                     Planned::ScalarFunction(f) if matches!(f.name(), "coalesce" | "greatest" | "least" | "nullif") => {
@@ -81,7 +81,7 @@ pub(super) fn infer_others(plan: &LogicalPlan, inferred: &mut BTreeMap<usize, Sq
                         .and_then(|e| SqlType::of_field(&e.to_field(&schema).ok()?.1));
                     if let Some(ty) = known {
                         for at in alternatives.iter().copied().filter_map(number) {
-                            inferred.entry(at).or_insert_with(|| ty.of_parameter());
+                            inferred.entry(at).or_insert_with(|| ty.parameter_type());
                         }
                     }
                 }
@@ -104,7 +104,7 @@ pub(super) fn alternatives_to_columns(table: &Table, expr: &Expr, inferred: &mut
             Expr::CompoundIdentifier(parts) => parts.last()?,
             _ => return None,
         };
-        let ty = table.columns[table.position_of(&fold(name))?].ty.of_parameter();
+        let ty = table.columns[table.position_of(&fold(name))?].ty.parameter_type();
         // An array stays text: the literal of an empty array would have no element type.
         (!matches!(ty, SqlType::Array(_))).then_some(ty)
     };

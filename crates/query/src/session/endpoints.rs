@@ -18,7 +18,7 @@ impl SqlSession {
     async fn check_statements(&mut self, endpoint: &EndpointDefinition) -> Result<()> {
         for statement in &endpoint.statements {
             for item in parse::parse(&statement.sql)? {
-                let changes = match &item.statement {
+                let modifies_data = match &item.statement {
                     Statement::Sql(ast) => match ast.as_ref() {
                         Ast::Query(query) => dml::changes_rows(query),
                         Ast::Insert(_) | Ast::Update(_) | Ast::Delete(_) => true,
@@ -26,7 +26,7 @@ impl SqlSession {
                     },
                     _ => return Err(unsupported_statement()),
                 };
-                if changes && endpoint.method == Method::Get {
+                if modifies_data && endpoint.method == Method::Get {
                     // Web pages can make browsers send GET requests without the user's consent.
                     return Err(Error::new(ErrorKind::InvalidObjectDefinition, "GET endpoint cannot modify data")
                         .hint("Use POST, PUT, PATCH or DELETE instead."));

@@ -61,12 +61,12 @@ pub(crate) struct EngineShared {
     pub(crate) external: ExternalServices,
     /// The runtime for long-running work.
     pub(super) workers: OnceLock<Handle>,
-    pub(super) partials: PartialAggregateCache,
-    pub(super) read: Arc<Engine>,
+    pub(super) partial_aggregates: PartialAggregateCache,
+    pub(super) read_engine: Arc<Engine>,
     pub(super) plans: PlanCache,
-    pub(super) cache: ResultCache,
+    pub(super) result_cache: ResultCache,
     pub(super) sessions: Sessions,
-    pub(crate) tallies: Arc<StatementStats>,
+    pub(crate) statement_stats: Arc<StatementStats>,
     options: EngineOptions,
     /// Cached initial settings for sessions, because every HTTP request opens one.
     initial_settings: moka::sync::Cache<StartupKey, Arc<Settings>>,
@@ -113,7 +113,7 @@ secret_key '...').",
         if let Some((_, state)) = self.states.get(&key) {
             return Ok(state);
         }
-        let mut state = self.read.session_state(catalog, show_hidden, session.identity())?;
+        let mut state = self.read_engine.session_state(catalog, show_hidden, session.identity())?;
         state.config_mut().set_extension(Arc::new(self.external.clone()));
         let state = Arc::new(state);
         self.states.insert(key, (catalog.clone(), state.clone()));
@@ -122,7 +122,7 @@ secret_key '...').",
 }
 
 impl EngineShared {
-    fn settings_of(&self, user: &str, superuser: bool) -> Settings {
+    fn default_settings_for(&self, user: &str, superuser: bool) -> Settings {
         let mut settings = Settings::new(self.options.lock_timeout, self.options.synchronous_commit);
         settings.set_session_user(user, superuser);
         settings
@@ -140,11 +140,11 @@ impl EngineShared {
         Box::new(SqlSession {
             clock: Arc::default(),
             engine: self.clone(),
-            authority: SuperuserCache::default(),
+            superuser_cache: SuperuserCache::default(),
             process_id,
             settings,
             pending_settings: Arc::default(),
-            settings_before: None,
+            settings_at_begin: None,
             current: CurrentTransaction::default(),
             block_options: None,
             is_implicit_block: false,
@@ -171,7 +171,7 @@ impl EngineShared {
         relation: RelationId,
         name: &str,
     ) -> Result<Box<SqlSession>> {
-        let mut settings = self.settings_of(role, self.cluster.catalog().is_superuser(role));
+        let mut settings = self.default_settings_for(role, self.cluster.catalog().is_superuser(role));
         settings.set("application_name", Some(name))?;
         // Internal sessions have negative process IDs, so they cannot collide with the positive IDs of client sessions.
         let process_id = i32::try_from(relation.0).unwrap_or(i32::MAX);
@@ -196,10 +196,11 @@ impl SqlEngine {
         options: EngineOptions,
         services: Option<Arc<dyn Services>>,
     ) -> Self {
-        let read = Arc::new(Engine::new(cluster.clone(), workspace));
+        let read_engine = Arc::new(Engine::new(cluster.clone(), workspace));
         let states = moka::sync::Cache::new(MAX_STATES);
-        let (sessions, tallies) = (Sessions::default(), StatementStats::new(options.statistics));
-        let (plans, cache) = (PlanCache::new(options.plan_cache_size), ResultCache::new(options.result_cache_bytes));
+        let (sessions, statement_stats) = (Sessions::default(), StatementStats::new(options.statistics));
+        let (plans, result_cache) =
+            (PlanCache::new(options.plan_cache_size), ResultCache::new(options.result_cache_bytes));
         let jobs = Jobs::default();
         SqlEngine(Arc::new(EngineShared {
             cluster,
@@ -207,12 +208,12 @@ impl SqlEngine {
             external: ExternalServices(services),
             initial_settings: moka::sync::Cache::new(MAX_STATES),
             workers: OnceLock::new(),
-            partials: PartialAggregateCache::new(options.result_cache_bytes),
-            read,
+            partial_aggregates: PartialAggregateCache::new(options.result_cache_bytes),
+            read_engine,
             plans,
-            cache,
+            result_cache,
             sessions,
-            tallies,
+            statement_stats,
             options,
             states,
         }))
@@ -246,7 +247,7 @@ impl Database for SqlEngine {
         if let Some(settings) = self.0.initial_settings.get(&key) {
             return Ok(self.0.session(startup.process_id, &startup.user, settings, vec![]));
         }
-        let mut settings = self.0.settings_of(&startup.user, role.superuser);
+        let mut settings = self.0.default_settings_for(&startup.user, role.superuser);
         let mut notices = vec![];
         for (name, value) in &startup.settings {
             match settings.set(name, Some(value)) {
@@ -258,7 +259,7 @@ impl Database for SqlEngine {
                     message: format!("{}: using UTC for this session", error.message()),
                     hint: None,
                 }),
-                done => done?,
+                result => result?,
             }
         }
         if let Some(role) = &startup.role {
@@ -286,8 +287,8 @@ impl Database for SqlEngine {
         Some(role.password.clone().map_or(Credentials::NoPassword, Credentials::Scram))
     }
 
-    fn record_endpoint_request(&self, endpoint: RelationId, took: Duration, failed: bool) {
-        self.0.tallies.count_request(endpoint, took, failed);
+    fn record_endpoint_request(&self, endpoint: RelationId, duration: Duration, failed: bool) {
+        self.0.statement_stats.record_request(endpoint, duration, failed);
     }
 
     fn consumer_metrics(&self) -> Vec<ConsumerMetrics> {

@@ -34,7 +34,7 @@ pub(crate) struct Event {
     /// The event's ID.
     pub(crate) id: String,
     /// The index of the fragment that stores the event and its entry in the consumer's queue table.
-    at: usize,
+    fragment_index: usize,
 }
 
 /// The rows of events, in the order in which a consumer must process them.
@@ -53,20 +53,20 @@ impl SqlSession {
         limit: usize,
     ) -> Result<Vec<Event>> {
         let txn = self.begin_statement().await?;
-        let waiting = events_table(&txn, consumer.waiting)?;
-        let mut found = vec![];
-        for at in 0..waiting.fragments.len() {
+        let queue_table = events_table(&txn, consumer.queue_table)?;
+        let mut pending = vec![];
+        for fragment_index in 0..queue_table.fragments.len() {
             let lower = after.map_or(Bound::Unbounded, |after| Bound::Excluded(vec![id(after)]));
             let range = KeyRange { lower, upper: Bound::Unbounded };
-            let rows = scan_rows(&txn, &waiting, at, range, Some(limit)).await?;
-            found.extend(rows.into_iter().flatten().filter_map(|value| match value {
-                Value::Text(id) => Some(Event { id, at }),
+            let rows = scan_rows(&txn, &queue_table, fragment_index, range, Some(limit)).await?;
+            pending.extend(rows.into_iter().flatten().filter_map(|value| match value {
+                Value::Text(id) => Some(Event { id, fragment_index }),
                 _ => None,
             }));
         }
-        found.sort_by(|a, b| a.id.cmp(&b.id));
-        found.truncate(limit);
-        Ok(found)
+        pending.sort_by(|a, b| a.id.cmp(&b.id));
+        pending.truncate(limit);
+        Ok(pending)
     }
 
     /// Dequeues events and returns their rows. They are no longer pending once the transaction commits.
@@ -75,33 +75,34 @@ impl SqlSession {
     /// `SerializationFailure` if another transaction has dequeued one of them.
     pub(crate) async fn take_events(&mut self, consumer: &Consumer, events: &[Event]) -> Result<Events> {
         let txn = self.begin_statement().await?;
-        let (topic, waiting) = (events_table(&txn, consumer.topic)?, events_table(&txn, consumer.waiting)?);
-        txn.lock_table(&waiting, TableLock::Write).await?;
+        let (topic, queue_table) = (events_table(&txn, consumer.topic)?, events_table(&txn, consumer.queue_table)?);
+        txn.lock_table(&queue_table, TableLock::Write).await?;
         let mut by_fragment: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
-        events.iter().for_each(|event| by_fragment.entry(event.at).or_default().push(&event.id));
-        let mut taken = vec![];
-        for (at, ids) in by_fragment {
+        events.iter().for_each(|event| by_fragment.entry(event.fragment_index).or_default().push(&event.id));
+        let mut event_rows = vec![];
+        for (fragment_index, ids) in by_fragment {
             let keys: Vec<Vec<Value>> = ids.iter().map(|key| vec![id(key)]).collect();
-            let fragment = FragmentRef { table: waiting.clone(), at };
+            let fragment = FragmentRef { table: queue_table.clone(), position: fragment_index };
             let locked = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
             let deletes: Vec<RowChange> = locked.into_iter().filter_map(|l| l.row).map(RowChange::Delete).collect();
             if deletes.len() != ids.len() {
                 return Err(concurrent_worker_error());
             }
-            txn.write(&waiting, deletes).await?;
+            txn.write(&queue_table, deletes).await?;
             // The IDs are close together, so scan their range and skip the events that belong to other batches.
             let (Some(first), Some(last)) = (ids.first(), ids.last()) else { continue };
             let range = KeyRange { lower: Bound::Included(vec![id(first)]), upper: Bound::Included(vec![id(last)]) };
             let key = topic.key_positions();
             let ids: HashSet<&str> = ids.into_iter().collect();
             let is_requested = |row: &Row| matches!(key.first().map(|position| &row[*position]), Some(Value::Text(id)) if ids.contains(id.as_str()));
-            taken.extend(scan_rows(&txn, &topic, at, range, None).await?.into_iter().filter(is_requested));
+            event_rows
+                .extend(scan_rows(&txn, &topic, fragment_index, range, None).await?.into_iter().filter(is_requested));
         }
         // The events are sorted within each fragment, but not across fragments.
         if let Some(&key) = topic.key_positions().first() {
-            taken.sort_by(|a, b| id_text(&a[key]).cmp(id_text(&b[key])));
+            event_rows.sort_by(|a, b| id_text(&a[key]).cmp(id_text(&b[key])));
         }
-        Ok(Events { topic, rows: taken })
+        Ok(Events { topic, rows: event_rows })
     }
 
     /// Returns the plan for processing a consumer's events in batches, or `None` if its statements must run once per
@@ -121,7 +122,10 @@ impl SqlSession {
         if current.version == catalog.version {
             return Ok(());
         }
-        let is_same = current.consumers.get(&consumer.id).is_some_and(|now| now.definition == consumer.definition);
+        let is_same = current
+            .consumers
+            .get(&consumer.id)
+            .is_some_and(|current_consumer| current_consumer.definition == consumer.definition);
         if is_same && (plan.is_none() || self.batch_plan(&current, consumer)?.as_ref() == plan) {
             return Ok(());
         }
@@ -147,8 +151,8 @@ impl SqlSession {
             // For a single event, run the statements as written, so that an error caused by the batch rewrite cannot
             // reject the event.
             let plan = plan.filter(|_| batch.len() > 1);
-            for (at, statement) in consumer.statements.iter().enumerate() {
-                let batch_form = plan.map(|plan| &plan.statements[at]);
+            for (statement_index, statement) in consumer.statements.iter().enumerate() {
+                let batch_form = plan.map(|plan| &plan.statements[statement_index]);
                 self.run_for_events(statement, batch_form, &consumer.topic, &relation).await?;
             }
             if has_deferred_keys {
@@ -161,10 +165,10 @@ impl SqlSession {
     /// Checks deferred foreign keys now, so that a later event in the transaction cannot hide a violation.
     async fn check_deferred_keys(&mut self) -> Result<()> {
         let txn = self.begin_statement().await?;
-        let mark = txn.savepoint();
+        let savepoint = txn.savepoint();
         txn.set_constraints(None, false).await?;
         // Restores the constraints' modes for the next event.
-        txn.rollback_to(mark);
+        txn.rollback_to(savepoint);
         Ok(())
     }
 
@@ -186,23 +190,26 @@ impl SqlSession {
         let txn = self.begin_statement().await?;
         self.authorize(&bound, txn.catalog())?;
         let mut cx = self.context(&txn, &bound, vec![])?;
-        let mut state = read::with_rows(&cx.state, topic, events)?;
+        let mut state = read::with_row_override(&cx.state, topic, events)?;
         if batch_form.is_some() {
             // Events keep their order only while they stay in one DataFusion partition.
             let optimizer = &mut state.config_mut().options_mut().optimizer;
             optimizer.enable_round_robin_repartition = false;
             optimizer.repartition_file_scans = false;
-            cx.repeats_upserts = true;
+            cx.allows_repeated_upserts = true;
         }
         cx.state = Arc::new(state);
-        cx.hidden = Arc::new(read::with_rows(&cx.hidden, topic, events)?);
+        cx.state_with_hidden_columns = Arc::new(read::with_row_override(&cx.state_with_hidden_columns, topic, events)?);
         let started_at = Instant::now();
-        let done = match batch_form {
+        let result = match batch_form {
             Some(ast) => dml::run(&cx, ast).await,
             None => super::change::run_dml(&cx, &bound).await,
         };
-        let done = done.map(|(tag, changed)| Execution::Done { tag, rows: Some(changed.rows) });
-        self.engine.tallies.count(&prepared, Some(&txn), &self.replica_usage, started_at, done).map(|_| ())
+        let result = result.map(|(tag, dml_result)| Execution::Done { tag, rows: Some(dml_result.rows) });
+        self.engine
+            .statement_stats
+            .record_statement(&prepared, Some(&txn), &self.replica_usage, started_at, result)
+            .map(|_| ())
     }
 
     /// Validates a consumer's statements by running them with no events.
@@ -212,11 +219,11 @@ impl SqlSession {
         let catalog = txn.catalog();
         let topic = catalog.table(&consumer.topic).filter(|table| catalog.topics.contains_key(&table.id));
         let Some(topic) = topic else { return Ok(()) };
-        let (mark, no_events) = (txn.savepoint(), relation_of(topic, &[])?);
+        let (savepoint, no_events) = (txn.savepoint(), relation_of(topic, &[])?);
         for statement in &consumer.statements {
             if let Statement::Sql(ast) = parse_dml(statement)?
                 && let Ast::Insert(Insert { table: TableObject::TableName(name), .. }) = &*ast
-                && catalog.broker_topic(dml::target(&catalog, name)?.id).is_some()
+                && catalog.broker_topic(dml::target_table(&catalog, name)?.id).is_some()
             {
                 return Err(Error::unsupported("consumer cannot send events to a broker")
                     .detail("The broker cannot commit together with the consumer's position."));
@@ -224,7 +231,7 @@ impl SqlSession {
             // Error positions refer to the consumer's statements, not to the text that the client sent.
             self.run_for_events(statement, None, &topic.name, &no_events).await.map_err(Error::without_position)?;
         }
-        txn.rollback_to(mark);
+        txn.rollback_to(savepoint);
         Ok(())
     }
 
@@ -239,12 +246,12 @@ impl SqlSession {
 /// Parses a consumer statement, which must be DML.
 fn parse_dml(statement: &str) -> Result<Statement> {
     let parsed = parse::parse(statement)?.pop().map(|item| item.statement);
-    let changes = |ast: &Ast| match ast {
+    let modifies_data = |ast: &Ast| match ast {
         Ast::Query(query) => dml::changes_rows(query),
         other => matches!(other, Ast::Insert(_) | Ast::Update(_) | Ast::Delete(_)),
     };
     match parsed {
-        Some(Statement::Sql(ast)) if changes(&ast) => Ok(Statement::Sql(ast)),
+        Some(Statement::Sql(ast)) if modifies_data(&ast) => Ok(Statement::Sql(ast)),
         _ => Err(Error::unsupported("consumers only support INSERT, UPDATE and DELETE")),
     }
 }
@@ -279,17 +286,17 @@ fn relation_of(topic: &Table, events: &[Row]) -> Result<Arc<dyn TableProvider>> 
 pub(crate) async fn scan_rows(
     txn: &Arc<dyn Transaction>,
     table: &Arc<Table>,
-    at: usize,
+    fragment_index: usize,
     range: KeyRange,
     limit: Option<usize>,
 ) -> Result<Vec<Row>> {
     let columns = (0..table.columns.len()).collect();
     let request = ScanRequest { columns, index: None, range, reverse: false, limit, batch_size: SCAN_BATCH_SIZE };
     let types: Vec<SqlType> = table.columns.iter().map(|column| column.ty.clone()).collect();
-    let (_, mut batches) = txn.scan(&FragmentRef { table: table.clone(), at }, request)?;
-    let mut found = vec![];
+    let (_, mut batches) = txn.scan(&FragmentRef { table: table.clone(), position: fragment_index }, request)?;
+    let mut scanned_rows = vec![];
     while let Some(batch) = batches.try_next().await? {
-        found.append(&mut rows::from_batch(&batch, &types)?);
+        scanned_rows.append(&mut rows::from_batch(&batch, &types)?);
     }
-    Ok(found)
+    Ok(scanned_rows)
 }

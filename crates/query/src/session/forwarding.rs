@@ -29,7 +29,7 @@ pub(super) enum Forwarding {
 
 impl Forwarding {
     /// Parses the setting's value.
-    pub(super) fn named(name: &str) -> Forwarding {
+    pub(super) fn from_setting(name: &str) -> Forwarding {
         match name {
             "notice" => Forwarding::Notice,
             "off" => Forwarding::Off,
@@ -61,27 +61,31 @@ struct ForwardingCheck {
     forwarding: Forwarding,
     state: Arc<NodeState>,
     catalog: Arc<Catalog>,
-    used: ReplicaUsage,
+    replica_usage: ReplicaUsage,
     /// The transaction to read replica usage from. Set only if statement statistics, which normally collect the usage,
     /// are disabled.
-    uncounted: Option<Weak<dyn Transaction>>,
+    usage_source: Option<Weak<dyn Transaction>>,
 }
 
 impl SqlSession {
     /// Applies `atoll.forwarding` to a statement's result.
-    pub(super) fn watch_forwarding(&mut self, prepared: &Prepared, done: Result<Execution>) -> Result<Execution> {
+    pub(super) fn apply_forwarding_policy(
+        &mut self,
+        prepared: &Prepared,
+        result: Result<Execution>,
+    ) -> Result<Execution> {
         let forwarding = self.settings.forwarding();
         let Some(txn) = self.current.txn().filter(|_| forwarding != Forwarding::On && uses_rows(prepared)) else {
-            return done;
+            return result;
         };
         let state = self.forwarded.0.get_or_insert_with(|| {
-            let node = self.engine.cluster.nodes().into_iter().find(|node| node.is_this).map(|node| node.node);
+            let node = self.engine.cluster.nodes().into_iter().find(|node| node.is_local).map(|node| node.node);
             Arc::new(NodeState { node, notice: Mutex::default() })
         });
-        let (state, used) = (state.clone(), self.replica_usage.clone());
-        let uncounted = self.engine.tallies.is_disabled.then(|| Arc::downgrade(txn));
-        let check = ForwardingCheck { forwarding, state, catalog: txn.catalog(), used, uncounted };
-        match done? {
+        let (state, replica_usage) = (state.clone(), self.replica_usage.clone());
+        let usage_source = self.engine.statement_stats.is_disabled.then(|| Arc::downgrade(txn));
+        let check = ForwardingCheck { forwarding, state, catalog: txn.catalog(), replica_usage, usage_source };
+        match result? {
             Execution::Batches { columns, schema, stream, tag } => {
                 let batches = stream::unfold(Some((stream, check)), |rest| async move {
                     let (mut batches, check) = rest?;
@@ -94,7 +98,7 @@ impl SqlSession {
                 });
                 Ok(Execution::Batches { columns, schema, stream: batches.fuse().boxed(), tag })
             }
-            done => check.finish().map(|()| done),
+            result => check.finish().map(|()| result),
         }
     }
 }
@@ -102,16 +106,17 @@ impl SqlSession {
 /// Returns true for a query, INSERT, UPDATE or DELETE.
 fn uses_rows(prepared: &Prepared) -> bool {
     let prepared = prepared.plan.downcast_ref::<Instance>().map_or(prepared, |instance| &*instance.of);
-    prepared.plan.downcast_ref::<Bound>().is_some_and(|b| matches!(b.kind, Kind::Query | Kind::Keyed(_) | Kind::Change))
+    prepared.plan.downcast_ref::<Bound>().is_some_and(|b| matches!(b.kind, Kind::Query | Kind::Keyed(_) | Kind::Dml))
 }
 
 impl ForwardingCheck {
     fn finish(self) -> Result<()> {
-        let mut used = self.used.lock();
-        if let Some(txn) = self.uncounted.as_ref().and_then(Weak::upgrade) {
-            *used = txn.take_replica_accesses();
+        let mut replica_usage = self.replica_usage.lock();
+        if let Some(txn) = self.usage_source.as_ref().and_then(Weak::upgrade) {
+            *replica_usage = txn.take_replica_accesses();
         }
-        let Some(message) = used.iter().find_map(|one| self.remote_fragment_message(one.fragment)) else {
+        let Some(message) = replica_usage.iter().find_map(|access| self.remote_fragment_message(access.fragment))
+        else {
             return Ok(());
         };
         if self.forwarding == Forwarding::Off {
@@ -126,15 +131,15 @@ impl ForwardingCheck {
     /// Returns the message for a fragment that is stored only on other nodes. An external database counts as local to
     /// every node.
     fn remote_fragment_message(&self, fragment: FragmentId) -> Option<String> {
-        let this = self.state.node?;
-        let (table, at) = self.catalog.fragment_by_id(fragment)?;
-        let fragment = &table.fragments[at];
-        let other = |site| self.catalog.sites.get(site)?.node().filter(|node| *node != this);
+        let local_node = self.state.node?;
+        let (table, fragment_index) = self.catalog.fragment_by_id(fragment)?;
+        let fragment = &table.fragments[fragment_index];
+        let remote_node = |site| self.catalog.sites.get(site)?.node().filter(|node| *node != local_node);
         let nodes: Vec<String> =
-            fragment.replicas.iter().map(|site| Some(other(site)?.0.to_string())).collect::<Option<_>>()?;
+            fragment.replicas.iter().map(|site| Some(remote_node(site)?.0.to_string())).collect::<Option<_>>()?;
         Some(format!(
             "node {} is not the owner of fragment \"{}\": in catalog version {} it is stored on node {}",
-            this.0,
+            local_node.0,
             fragment.name,
             self.catalog.version.0,
             nodes.join(" and node ")

@@ -17,7 +17,7 @@ const MAX_PERIODS: usize = 24 * 360;
 
 #[derive(Clone, Copy, Default)]
 struct Period {
-    began: i64,
+    started_at: i64,
     statements: Totals,
     /// The longest time, in seconds, that an event waited for a consumer.
     lag: Option<f64>,
@@ -36,14 +36,14 @@ impl History {
     pub(crate) fn tick(&self, now: i64) {
         let mut periods = self.periods.lock();
         match periods.back_mut() {
-            Some(last) if (0..PERIOD_MICROS).contains(&(now - last.began)) => return,
+            Some(last) if (0..PERIOD_MICROS).contains(&(now - last.started_at)) => return,
             Some(last) => last.statements = self.current.take(),
             None => {}
         }
         if periods.len() == MAX_PERIODS {
             periods.pop_front();
         }
-        periods.push_back(Period { began: now, ..Period::default() });
+        periods.push_back(Period { started_at: now, ..Period::default() });
     }
 
     /// Records that an event waited `seconds` for a consumer.
@@ -60,11 +60,12 @@ impl History {
         if let Some(last) = periods.back_mut() {
             last.statements = self.current.totals();
         }
-        let ends = periods.iter().skip(1).map(|next| next.began).chain([clock::now()]);
-        let row = |(Period { began, statements: s, lag }, end): (&Period, i64)| {
-            let (seconds, lag) = (Value::Float8((end - began) as f64 / 1e6), lag.map_or(Value::Null, Value::Float8));
+        let ends = periods.iter().skip(1).map(|next| next.started_at).chain([clock::now()]);
+        let row = |(Period { started_at, statements: s, lag }, end): (&Period, i64)| {
+            let (seconds, lag) =
+                (Value::Float8((end - started_at) as f64 / 1e6), lag.map_or(Value::Null, Value::Float8));
             vec![
-                Value::TimestampTz(*began),
+                Value::TimestampTz(*started_at),
                 seconds,
                 number(s.calls),
                 number(s.failed),

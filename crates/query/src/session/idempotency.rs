@@ -107,10 +107,14 @@ impl SqlSession {
     /// here.
     pub(super) async fn store_response(&mut self, key: &RequestKey, response: StoredResponse) -> Result<()> {
         let (txn, table) = self.open_response_table().await?;
-        let row = |answer: String| {
+        let row = |response_text: String| {
             [
                 key_values(key),
-                vec![Value::Text(response.request.clone()), Value::Text(answer), Value::TimestampTz(clock::now())],
+                vec![
+                    Value::Text(response.request.clone()),
+                    Value::Text(response_text),
+                    Value::TimestampTz(clock::now()),
+                ],
             ]
             .concat()
         };
@@ -121,17 +125,17 @@ impl SqlSession {
         txn.write(&table, vec![RowChange::Insert(old.clone())]).await?;
         self.current.commit().await?;
         drop(txn);
-        let sent = self.engine.external.send(outgoing).await;
-        let change = match &sent {
+        let send_result = self.engine.external.send(outgoing).await;
+        let change = match &send_result {
             Ok(()) => RowChange::Update { old, new: row(response.response) },
             Err(error) if error.outcome() == Outcome::Determinate => RowChange::Delete(old),
-            Err(_) => return sent,
+            Err(_) => return send_result,
         };
         if let Err(error) = self.update_stored_response(key, change).await {
             tracing::warn!(%error, "could not store response, retries of the request will be rejected");
             self.current.rollback();
         }
-        sent
+        send_result
     }
 
     async fn update_stored_response(&mut self, key: &RequestKey, change: RowChange) -> Result<()> {
@@ -147,7 +151,7 @@ impl SqlSession {
     async fn create_response_table(&mut self) -> Result<()> {
         let txn = self.transaction()?;
         txn.begin_statement().await?;
-        txn.apply(CatalogCommand::CreateAnswers).await?;
+        txn.apply(CatalogCommand::CreateResponseTable).await?;
         self.current.commit().await.map(drop)
     }
 

@@ -18,7 +18,7 @@ pub(super) const LAST_WRITE: &str = "atoll.last_write";
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClockChange {
     resets: bool,
-    adds: Vec<(FragmentId, Clock)>,
+    added_versions: Vec<(FragmentId, Clock)>,
 }
 
 impl ClockChange {
@@ -31,7 +31,7 @@ impl ClockChange {
             self.reset();
             return Ok(());
         };
-        self.adds.extend(SessionClock::parse(text.trim()).ok_or_else(|| {
+        self.added_versions.extend(SessionClock::parse(text.trim()).ok_or_else(|| {
             Error::new(ErrorKind::InvalidParameterValue, format!("invalid value for parameter \"{SESSION_CLOCK}\""))
                 .hint(format!("Use a value returned by SHOW {SESSION_CLOCK}."))
         })?);
@@ -39,22 +39,22 @@ impl ClockChange {
     }
 
     pub(super) fn reset(&mut self) {
-        *self = ClockChange { resets: true, adds: vec![] };
+        *self = ClockChange { resets: true, added_versions: vec![] };
     }
 
     fn is_empty(&self) -> bool {
-        !self.resets && self.adds.is_empty()
+        !self.resets && self.added_versions.is_empty()
     }
 }
 
 /// Returns the value of a setting that is stored in the session clock, or `None` for any other setting.
 pub(super) fn clock_setting(name: &str, clock: &SessionClock, cluster: &dyn Cluster) -> Option<String> {
     if name.eq_ignore_ascii_case(SESSION_CLOCK) {
-        clock.prune(|fragment, seen| cluster.is_fully_replicated(fragment, seen));
+        clock.prune(|fragment, version| cluster.is_fully_replicated(fragment, version));
         return Some(clock.text());
     }
     name.eq_ignore_ascii_case(LAST_WRITE)
-        .then(|| clock.achieved().map(|achieved| achieved.to_string()).unwrap_or_default())
+        .then(|| clock.ack_count().map(|achieved| achieved.to_string()).unwrap_or_default())
 }
 
 /// Returns the error for `FOR UPDATE` or `FOR SHARE` on a leaderless table.
@@ -70,19 +70,21 @@ impl SqlSession {
         if self.settings.clock.is_empty() {
             return;
         }
-        let ClockChange { resets, adds } = std::mem::take(&mut Arc::make_mut(&mut self.settings).clock);
+        let ClockChange { resets, added_versions } = std::mem::take(&mut Arc::make_mut(&mut self.settings).clock);
         if resets {
             self.clock.reset();
         }
         // Skip entries that every replica already has or whose fragment does not exist, because they would be retained
         // forever.
-        let adds = adds.iter().filter(|(fragment, seen)| !self.engine.cluster.is_fully_replicated(*fragment, seen));
-        adds.for_each(|(fragment, seen)| self.clock.observe(*fragment, seen, None));
+        let added_versions = added_versions
+            .iter()
+            .filter(|(fragment, version)| !self.engine.cluster.is_fully_replicated(*fragment, version));
+        added_versions.for_each(|(fragment, version)| self.clock.observe(*fragment, version, None));
     }
 
     /// Sends a notice with the number of replicas written, after a commit with writes.
     pub(super) fn report_write(&mut self) {
-        if let Some(achieved) = self.clock.achieved() {
+        if let Some(achieved) = self.clock.ack_count() {
             self.notice("NOTICE", "00000", format!("written to replicas: {achieved}"));
         }
     }

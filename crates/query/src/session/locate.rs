@@ -15,28 +15,28 @@ pub(super) async fn locate(
     values: &[&str],
     zone: &Zone,
 ) -> Result<Option<usize>> {
-    let read = |positions: &[usize]| {
-        if positions.len() != values.len() || positions.iter().any(|at| table.columns[*at].hidden) {
+    let parse_key = |positions: &[usize]| {
+        if positions.len() != values.len() || positions.iter().any(|position| table.columns[*position].hidden) {
             let message = format!("table \"{}\" has no key with {} columns", table.name, values.len());
             return Err(Error::new(ErrorKind::InvalidParameterValue, message));
         }
-        let value = |(at, value): (&usize, &&str)| text::parse_in(&table.columns[*at].ty, value, zone);
+        let value = |(position, value): (&usize, &&str)| text::parse_in(&table.columns[*position].ty, value, zone);
         positions.iter().zip(values).map(value).collect::<Result<Vec<Value>>>()
     };
-    let key = read(&table.key_positions());
+    let key = parse_key(&table.key_positions());
     if let Ok(key) = &key {
         let domain = |(column, value): (&ColumnId, &Value)| (*column, Domain::Values(vec![value.clone()]));
         let candidates = table.reduce(&table.key.iter().zip(key).map(domain).collect::<Vec<_>>());
         if let [only] = candidates[..] {
             return Ok(Some(only));
         }
-        for at in candidates {
-            if txn.get(&FragmentRef { table: table.clone(), at }, key).await?.is_some() {
-                return Ok(Some(at));
+        for position in candidates {
+            if txn.get(&FragmentRef { table: table.clone(), position }, key).await?.is_some() {
+                return Ok(Some(position));
             }
         }
     }
-    match read(&table.fragmentation_positions()) {
+    match parse_key(&table.fragmentation_positions()) {
         Ok(values) if !matches!(table.fragmentation, Fragmentation::Derived { .. }) => {
             // A salted key does not identify a single fragment by itself.
             Ok(table.fragments.find(&values.iter().collect::<Vec<_>>(), &[]))

@@ -58,11 +58,11 @@ pub(crate) fn without_locks(mut ast: Ast) -> Ast {
 /// # Errors
 /// Returns lock errors and errors from the subqueries.
 pub(crate) async fn materialize_locking_subqueries(cx: &StatementContext, ast: &mut Ast) -> Result<()> {
-    let own = match ast {
+    let top_level_locks = match ast {
         Ast::Query(query) => std::mem::take(&mut query.locks),
         _ => vec![],
     };
-    while let Some(query) = next_locking(ast) {
+    while let Some(query) = next_locking_subquery(ast) {
         if let Some(name) = outer_cte_reference(ast, &query) {
             return Err(Error::unsupported(format!(
                 "FOR UPDATE in a subquery that references outer WITH query \"{name}\" is not supported"
@@ -78,16 +78,16 @@ pub(crate) async fn materialize_locking_subqueries(cx: &StatementContext, ast: &
             other => other?,
         };
         let materialized = constant_query(&names, &types, &rows)?;
-        replace_locking(ast, materialized);
+        replace_locking_subquery(ast, materialized);
     }
     if let Ast::Query(query) = ast {
-        query.locks = own;
+        query.locks = top_level_locks;
     }
     Ok(())
 }
 
 /// Returns the first innermost subquery that has a locking clause.
-fn next_locking(ast: &Ast) -> Option<Query> {
+fn next_locking_subquery(ast: &Ast) -> Option<Query> {
     struct Finder(Option<Query>);
     impl Visitor for Finder {
         type Break = ();
@@ -110,17 +110,17 @@ fn outer_cte_reference(ast: &Ast, query: &Query) -> Option<String> {
     let mut outer_names = cte_names(ast);
     for name in cte_names(query) {
         // `ast` contains `query`, so remove the names that `query` defines itself.
-        outer_names.iter().position(|other| *other == name).map(|at| outer_names.swap_remove(at));
+        outer_names.iter().position(|other| *other == name).map(|position| outer_names.swap_remove(position));
     }
-    let mut found = None;
+    let mut referenced_name = None;
     syntax::relations(query, |relation| {
-        if let [one] = relation.0.as_slice()
-            && let Some(name) = one.as_ident().map(fold).filter(|name| outer_names.contains(name))
+        if let [identifier] = relation.0.as_slice()
+            && let Some(name) = identifier.as_ident().map(fold).filter(|name| outer_names.contains(name))
         {
-            found = Some(name);
+            referenced_name = Some(name);
         }
     });
-    found
+    referenced_name
 }
 
 /// Returns the names of all WITH queries in a syntax tree.
@@ -138,21 +138,21 @@ fn cte_names(tree: &impl Visit) -> Vec<String> {
     finder.0
 }
 
-fn replace_locking(ast: &mut Ast, by: Query) {
+fn replace_locking_subquery(ast: &mut Ast, replacement: Query) {
     struct Replacer(Option<Query>);
     impl VisitorMut for Replacer {
         type Break = ();
         fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
             if !query.locks.is_empty()
-                && let Some(by) = self.0.take()
+                && let Some(replacement) = self.0.take()
             {
-                *query = by;
+                *query = replacement;
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
         }
     }
-    let _ = syntax::visit_mut(ast, &mut Replacer(Some(by)));
+    let _ = syntax::visit_mut(ast, &mut Replacer(Some(replacement)));
 }
 
 async fn output_names(cx: &StatementContext, query: &Query) -> Result<Vec<String>> {
@@ -200,7 +200,7 @@ struct LockTarget {
     /// The columns that locate and identify a row. `column_offset` is their offset among the columns added to the
     /// query.
     columns: Vec<usize>,
-    first: usize,
+    column_offset: usize,
 }
 
 /// Checks that a query's top-level locking clause is supported, so that errors are reported at prepare time.
@@ -208,29 +208,30 @@ struct LockTarget {
 /// # Errors
 /// `NotSupported`, or `UndefinedTable` for an unknown name after OF.
 pub(crate) fn check(catalog: &Catalog, query: &Query) -> Result<()> {
-    targets(catalog, query).map(|_| ())
+    lock_targets(catalog, query).map(|_| ())
 }
 
-fn targets(catalog: &Catalog, query: &Query) -> Result<Vec<LockTarget>> {
-    let not_with = |clause_name: &str| Err(Error::unsupported(format!("FOR UPDATE is not allowed with {clause_name}")));
+fn lock_targets(catalog: &Catalog, query: &Query) -> Result<Vec<LockTarget>> {
+    let not_allowed_with =
+        |clause_name: &str| Err(Error::unsupported(format!("FOR UPDATE is not allowed with {clause_name}")));
     let select = match query.body.as_ref() {
         SetExpr::Select(select) => select,
         SetExpr::Values(_) => return Err(Error::unsupported("FOR UPDATE cannot be applied to VALUES")),
-        _ => return not_with("UNION/INTERSECT/EXCEPT"),
+        _ => return not_allowed_with("UNION/INTERSECT/EXCEPT"),
     };
     if select.distinct.is_some() {
-        return not_with("DISTINCT clause");
+        return not_allowed_with("DISTINCT clause");
     }
     if !matches!(&select.group_by, GroupByExpr::Expressions(e, _) if e.is_empty()) {
-        return not_with("GROUP BY clause");
+        return not_allowed_with("GROUP BY clause");
     }
     if select.having.is_some() {
-        return not_with("HAVING clause");
+        return not_allowed_with("HAVING clause");
     }
     let ctes: Vec<String> = query.with.iter().flat_map(|w| &w.cte_tables).map(|cte| fold(&cte.alias.name)).collect();
     let mut factors = vec![];
     select.from.iter().for_each(|from| collect_from_items(from, &mut factors));
-    let mut found: Vec<LockTarget> = vec![];
+    let mut resolved_targets: Vec<LockTarget> = vec![];
     for clause in &query.locks {
         let of = clause.of.as_ref().map(super::names::relation).transpose()?;
         let mut matched = false;
@@ -240,11 +241,11 @@ fn targets(catalog: &Catalog, query: &Query) -> Result<Vec<LockTarget>> {
                 continue;
             }
             matched = true;
-            match lockable(catalog, factor, &ctes)? {
+            match lockable_table(catalog, factor, &ctes)? {
                 Some(table) if table.leaderless().is_some() => {
                     return Err(super::leaderless::row_locks_unsupported(&table));
                 }
-                Some(table) => add_target(&mut found, table, alias.unwrap_or_default(), clause),
+                Some(table) => add_target(&mut resolved_targets, table, alias.unwrap_or_default(), clause),
                 None if of.is_some() => {
                     return Err(Error::unsupported(format!(
                         "FOR UPDATE cannot be applied to {}",
@@ -261,7 +262,7 @@ fn targets(catalog: &Catalog, query: &Query) -> Result<Vec<LockTarget>> {
             ));
         }
     }
-    Ok(found)
+    Ok(resolved_targets)
 }
 
 /// Collects the items of a FROM clause, including those in parenthesized joins.
@@ -286,11 +287,11 @@ pub(crate) fn alias_of(factor: &TableFactor) -> Option<String> {
 }
 
 /// Returns the table behind a FROM item, or `None` for an item such as a function or CTE.
-fn lockable(catalog: &Catalog, factor: &TableFactor, ctes: &[String]) -> Result<Option<Arc<Table>>> {
+fn lockable_table(catalog: &Catalog, factor: &TableFactor, ctes: &[String]) -> Result<Option<Arc<Table>>> {
     match factor {
         TableFactor::Table { name, args: None, .. } => {
-            if let [one] = name.0.as_slice()
-                && one.as_ident().is_some_and(|i| ctes.contains(&fold(i)))
+            if let [identifier] = name.0.as_slice()
+                && identifier.as_ident().is_some_and(|i| ctes.contains(&fold(i)))
             {
                 return Ok(None);
             }
@@ -315,7 +316,7 @@ fn lockable(catalog: &Catalog, factor: &TableFactor, ctes: &[String]) -> Result<
     }
 }
 
-fn add_target(found: &mut Vec<LockTarget>, table: Arc<Table>, alias: String, clause: &LockClause) {
+fn add_target(resolved_targets: &mut Vec<LockTarget>, table: Arc<Table>, alias: String, clause: &LockClause) {
     let mode = match clause.lock_type {
         LockType::Share => LockMode::Shared,
         LockType::Update => LockMode::Exclusive,
@@ -325,7 +326,7 @@ fn add_target(found: &mut Vec<LockTarget>, table: Arc<Table>, alias: String, cla
         Some(NonBlock::Nowait) => LockWait::NoWait,
         Some(NonBlock::SkipLocked) => LockWait::SkipLocked,
     };
-    if let Some(existing) = found.iter_mut().find(|t| t.alias == alias) {
+    if let Some(existing) = resolved_targets.iter_mut().find(|t| t.alias == alias) {
         if mode == LockMode::Exclusive {
             existing.mode = mode;
         }
@@ -341,7 +342,7 @@ fn add_target(found: &mut Vec<LockTarget>, table: Arc<Table>, alias: String, cla
     }
     columns.sort_unstable();
     columns.dedup();
-    found.push(LockTarget { table, alias, mode, wait, columns, first: 0 });
+    resolved_targets.push(LockTarget { table, alias, mode, wait, columns, column_offset: 0 });
 }
 
 /// Runs a query and locks its rows. Its parameters must already be substituted.
@@ -351,7 +352,7 @@ fn add_target(found: &mut Vec<LockTarget>, table: Arc<Table>, alias: String, cla
 pub(crate) async fn run(cx: &StatementContext, query: &Query) -> Result<(Vec<SqlType>, Vec<Row>)> {
     for _ in 0..MAX_RETRIES {
         let catalog = cx.txn.catalog();
-        if let Some(result) = attempt(cx, &catalog, query).await? {
+        if let Some(result) = try_run(cx, &catalog, query).await? {
             return Ok(result);
         }
         cx.txn.begin_statement().await?;
@@ -361,22 +362,22 @@ pub(crate) async fn run(cx: &StatementContext, query: &Query) -> Result<(Vec<Sql
 }
 
 /// Runs the query and locks its rows once. Returns `None` if a row changed after the query read it.
-async fn attempt(cx: &StatementContext, catalog: &Catalog, query: &Query) -> Result<Option<(Vec<SqlType>, Vec<Row>)>> {
-    let mut targets = targets(catalog, query)?;
+async fn try_run(cx: &StatementContext, catalog: &Catalog, query: &Query) -> Result<Option<(Vec<SqlType>, Vec<Row>)>> {
+    let mut targets = lock_targets(catalog, query)?;
     let mut keyed = query.clone();
     keyed.locks.clear();
-    let hidden = targets.iter().any(|t| t.table.has_hidden_key());
+    let has_hidden_key = targets.iter().any(|t| t.table.has_hidden_key());
     let SetExpr::Select(select) = keyed.body.as_mut() else {
         return Err(Error::internal("locking query is not a SELECT"));
     };
-    if hidden {
+    if has_hidden_key {
         expand_wildcards(catalog, select)?;
     }
     let mut added = 0;
     for target in &mut targets {
-        target.first = added;
-        for at in &target.columns {
-            let column = Ident::with_quote('"', &target.table.columns[*at].name);
+        target.column_offset = added;
+        for position in &target.columns {
+            let column = Ident::with_quote('"', &target.table.columns[*position].name);
             select.projection.push(SelectItem::ExprWithAlias {
                 expr: Expr::CompoundIdentifier(vec![Ident::with_quote('"', &target.alias), column]),
                 alias: Ident::with_quote('"', format!("lock key {added}")),
@@ -392,27 +393,27 @@ async fn attempt(cx: &StatementContext, catalog: &Catalog, query: &Query) -> Res
         if let Some(read_limit) = read_limit {
             keyed.limit_clause = Some(limit_clause(read_limit));
         }
-        let (types, rows) = cx.rows_of_query(keyed.clone(), hidden).await.map_err(|e| match e.kind() {
+        let (types, rows) = cx.rows_of_query(keyed.clone(), has_hidden_key).await.map_err(|e| match e.kind() {
             ErrorKind::Grouping => Error::unsupported("FOR UPDATE is not allowed with aggregate functions"),
             _ => e,
         })?;
         let width = types.len().checked_sub(added).ok_or_else(|| Error::internal("lock keys are missing"))?;
-        let found = rows.len() as u64;
+        let read_count = rows.len() as u64;
         let end = window.as_ref().and_then(LimitOffset::end);
-        let Some(mut kept) = lock(cx, &targets, width, rows, end).await? else { return Ok(None) };
+        let Some(mut locked_rows) = lock(cx, &targets, width, rows, end).await? else { return Ok(None) };
         if let (Some(limit), Some(end)) = (read_limit, end)
-            && found == limit
-            && (kept.len() as u64) < end
+            && read_count == limit
+            && (locked_rows.len() as u64) < end
         {
             // Other transactions have locked too many of these rows, so read more.
             read_limit = Some(limit.saturating_mul(8));
             continue;
         }
         if let Some(window) = window {
-            window.apply(&mut kept);
+            window.apply(&mut locked_rows);
         }
-        kept.iter_mut().for_each(|row| row.truncate(width));
-        return Ok(Some((types[..width].to_vec(), kept)));
+        locked_rows.iter_mut().for_each(|row| row.truncate(width));
+        return Ok(Some((types[..width].to_vec(), locked_rows)));
     }
 }
 
@@ -429,26 +430,27 @@ async fn lock(
     for target in targets.iter().filter(|t| t.wait != LockWait::SkipLocked) {
         let mut keys: BTreeMap<usize, Vec<Vec<Value>>> = BTreeMap::new();
         for row in &rows {
-            if let Some((at, key)) = target.place(cx, width, row).await? {
-                keys.entry(at).or_default().push(key);
+            if let Some((fragment_index, key)) = target.locate_row(cx, width, row).await? {
+                keys.entry(fragment_index).or_default().push(key);
             }
         }
-        for (at, keys) in keys {
-            let locked = cx.txn.lock(&target.fragment(at), &keys, target.mode, target.wait).await?;
+        for (fragment_index, keys) in keys {
+            let locked = cx.txn.lock(&target.fragment(fragment_index), &keys, target.mode, target.wait).await?;
             changed |= locked.iter().any(|l| l.changed);
         }
     }
     let skipping: Vec<&LockTarget> = targets.iter().filter(|t| t.wait == LockWait::SkipLocked).collect();
     if !skipping.is_empty() {
-        let mut kept = 0;
+        let mut locked_count = 0;
         for (row, keep) in rows.iter().zip(&mut keep) {
-            if end.is_some_and(|end| kept >= end) {
+            if end.is_some_and(|end| locked_count >= end) {
                 *keep = false;
                 continue;
             }
             for target in &skipping {
-                if let Some((at, key)) = target.place(cx, width, row).await? {
-                    let locked = cx.txn.lock(&target.fragment(at), &[key], target.mode, target.wait).await?;
+                if let Some((fragment_index, key)) = target.locate_row(cx, width, row).await? {
+                    let locked =
+                        cx.txn.lock(&target.fragment(fragment_index), &[key], target.mode, target.wait).await?;
                     *keep &= locked.iter().all(|l| l.locked);
                     changed |= locked.iter().any(|l| l.locked && l.changed);
                 }
@@ -456,7 +458,7 @@ async fn lock(
                     break;
                 }
             }
-            kept += u64::from(*keep);
+            locked_count += u64::from(*keep);
         }
     }
     if changed {
@@ -467,22 +469,22 @@ async fn lock(
 }
 
 impl LockTarget {
-    fn fragment(&self, at: usize) -> FragmentRef {
-        FragmentRef { table: self.table.clone(), at }
+    fn fragment(&self, fragment_index: usize) -> FragmentRef {
+        FragmentRef { table: self.table.clone(), position: fragment_index }
     }
 
     /// Returns the fragment and key of the table row behind a result row. Returns `None` for the NULL-extended side of
     /// an outer join.
-    async fn place(&self, cx: &StatementContext, width: usize, row: &Row) -> Result<Option<(usize, Vec<Value>)>> {
-        let mut whole = vec![Value::Null; self.table.columns.len()];
-        for (value, at) in row[width + self.first..].iter().zip(&self.columns) {
-            whole[*at] = value.clone();
+    async fn locate_row(&self, cx: &StatementContext, width: usize, row: &Row) -> Result<Option<(usize, Vec<Value>)>> {
+        let mut table_row = vec![Value::Null; self.table.columns.len()];
+        for (value, position) in row[width + self.column_offset..].iter().zip(&self.columns) {
+            table_row[*position] = value.clone();
         }
-        let key = self.table.key_of(&whole);
+        let key = self.table.key_of(&table_row);
         if key.iter().any(Value::is_null) {
             return Ok(None);
         }
-        Ok(Some((cx.txn.place(&self.table, &whole).await?, key)))
+        Ok(Some((cx.txn.place(&self.table, &table_row).await?, key)))
     }
 }
 

@@ -33,9 +33,9 @@ impl SqlSession {
         };
         let command = CatalogCommand::Refresh { name: name.to_owned(), as_of: with_data.then(clock::now) };
         privileges::check_steps(&[DdlStep::Apply(command.clone())], &catalog, self.identity())?;
-        let found = if with_data {
+        let query_result = if with_data {
             let owner = catalog.owner_of(table.id);
-            privileges::may_read(&view.query, &self.authorization_context(catalog.clone()), owner)?;
+            privileges::check_read_access(&view.query, &self.authorization_context(catalog.clone()), owner)?;
             // A view with automatic refresh uses its stored settings, so that manual and automatic refreshes produce
             // the same rows. Other views use the session's settings, as in PostgreSQL.
             let stored = view.settings.as_ref().filter(|_| view.refresh.is_some());
@@ -45,22 +45,23 @@ impl SqlSession {
             (vec![], vec![])
         };
         apply_as_owner(&cx.txn, command, &self.identity().current_user).await?;
-        populate_table(cx, name, found).await?;
+        populate_table(cx, name, query_result).await?;
         Ok(Execution::Done { tag: "REFRESH MATERIALIZED VIEW", rows: None })
     }
 
     /// Runs a view's query. Aggregates only read the fragments that have changed since the last refresh.
     async fn rows_of_view(&mut self, cx: &StatementContext, query: &str) -> Result<(Vec<SqlType>, Vec<Row>)> {
         let (catalog, ast) = (cx.txn.catalog(), super::sql::parse_one(query)?);
-        let Some(on) = self.query_dependencies(&catalog, &ast)? else { return cx.query_rows(query).await };
+        let Some(dependencies) = self.query_dependencies(&catalog, &ast)? else { return cx.query_rows(query).await };
         // Take all snapshots together, although the fragments are read sequentially.
-        for table in on.tables.iter().filter_map(|id| catalog.tables.get(id)) {
-            (0..table.fragments.len())
-                .for_each(|at| _ = cx.txn.site_for_read(&FragmentRef { table: table.clone(), at }));
+        for table in dependencies.tables.iter().filter_map(|id| catalog.tables.get(id)) {
+            (0..table.fragments.len()).for_each(|fragment_index| {
+                _ = cx.txn.site_for_read(&FragmentRef { table: table.clone(), position: fragment_index })
+            });
         }
         let plan = cx.engine.optimize(&cx.state, &context::plan(&cx.state, ast).await?)?;
         let (schema, rows) =
-            cx.rows_of_plan(&cx.state, &self.engine.partials.substitute_partials(cx, plan).await?).await?;
+            cx.rows_of_plan(&cx.state, &self.engine.partial_aggregates.substitute_partials(cx, plan).await?).await?;
         Ok((context::types_of(&schema)?, rows))
     }
 
@@ -91,9 +92,9 @@ impl SqlSession {
 /// depending on the data.
 pub(super) fn widen_numeric_scales(columns: &mut [NewColumn], computed: &Schema) {
     for (column, field) in columns.iter_mut().zip(computed.fields()) {
-        if let (DataType::Decimal128(precision, held), DataType::Decimal128(_, scale)) =
+        if let (DataType::Decimal128(precision, column_scale), DataType::Decimal128(_, scale)) =
             (column.ty.arrow(), field.data_type())
-            && *scale > held
+            && *scale > column_scale
         {
             column.ty = SqlType::Numeric(Some((precision, *scale)));
         }
@@ -101,21 +102,25 @@ pub(super) fn widen_numeric_scales(columns: &mut [NewColumn], computed: &Schema)
 }
 
 /// Inserts a query's result into a table that this transaction has created or emptied. Returns the number of rows.
-pub(super) async fn populate_table(cx: &StatementContext, name: &str, found: (Vec<SqlType>, Vec<Row>)) -> Result<u64> {
-    let (types, rows) = found;
+pub(super) async fn populate_table(
+    cx: &StatementContext,
+    name: &str,
+    query_result: (Vec<SqlType>, Vec<Row>),
+) -> Result<u64> {
+    let (types, rows) = query_result;
     let catalog = cx.txn.catalog();
     let table = catalog.table(name).ok_or_else(|| Error::internal("new table is missing from the catalog"))?;
     cx.txn.lock_table(table, TableLock::Write).await?;
-    let mut whole = Vec::with_capacity(rows.len());
+    let mut table_rows = Vec::with_capacity(rows.len());
     for row in rows {
         let mut out = vec![Value::Null; table.columns.len()];
-        for (at, (value, ty)) in row.into_iter().zip(&types).enumerate() {
-            out[at] = dml::assign::assign(value, ty, &table.columns[at], cx.zone())?;
+        for (position, (value, ty)) in row.into_iter().zip(&types).enumerate() {
+            out[position] = dml::assign::assign(value, ty, &table.columns[position], cx.zone())?;
         }
-        whole.push(out);
+        table_rows.push(out);
     }
     let missing: Vec<usize> = (types.len()..table.columns.len()).collect();
-    dml::fill_defaults(cx, table, &mut whole, &missing).await?;
-    dml::insert_rows(cx, table, &whole).await?;
-    Ok(whole.len() as u64)
+    dml::fill_defaults(cx, table, &mut table_rows, &missing).await?;
+    dml::insert_rows(cx, table, &table_rows).await?;
+    Ok(table_rows.len() as u64)
 }

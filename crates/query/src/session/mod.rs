@@ -17,7 +17,7 @@ pub(crate) mod context;
 mod control;
 mod copy;
 mod cursor;
-mod dependence;
+mod dependencies;
 mod describe;
 mod endpoints;
 mod engine;
@@ -83,12 +83,12 @@ use transaction::CurrentTransaction;
 /// One client's session.
 pub(crate) struct SqlSession {
     engine: Arc<EngineShared>,
-    authority: SuperuserCache,
+    superuser_cache: SuperuserCache,
     process_id: i32,
     settings: Arc<Settings>,
     pending_settings: access::PendingSettings,
     /// The settings at the start of the transaction, which are restored on rollback.
-    settings_before: Option<Arc<Settings>>,
+    settings_at_begin: Option<Arc<Settings>>,
     current: CurrentTransaction,
     /// The options of the transaction block, until its first statement fixes them.
     block_options: Option<BranchOptions>,
@@ -138,9 +138,9 @@ impl SqlSession {
 
     /// Returns the transaction for a statement. The flag is true if the statement is read-only and is the only one in
     /// the transaction.
-    fn statement_transaction(&mut self, reads_once: bool) -> Result<Arc<dyn Transaction>> {
+    fn statement_transaction(&mut self, is_single_read: bool) -> Result<Arc<dyn Transaction>> {
         let txn = self.transaction()?;
-        if reads_once {
+        if is_single_read {
             txn.set_single_read();
         }
         Ok(txn)
@@ -170,24 +170,24 @@ impl SqlSession {
             advisory: self.advisory.clone(),
             savepoints: self.current.savepoints(),
             sessions: self.engine.sessions.clone(),
-            tallies: self.engine.tallies.clone(),
+            statement_stats: self.engine.statement_stats.clone(),
             engine: self.engine.clone(),
             sql_prepared: self.sql_prepared.clone(),
             protocol_prepared: self.protocol_prepared.clone(),
             cursors: session_views::cursors(&self.cursors),
         };
         Ok(StatementContext {
-            access: Arc::new(access),
-            engine: self.engine.read.clone(),
+            session_view: Arc::new(access),
+            engine: self.engine.read_engine.clone(),
             cluster: self.engine.cluster.clone(),
             txn: txn.clone(),
             state: self.state(&catalog, false)?,
-            hidden: self.state(&catalog, true)?,
+            state_with_hidden_columns: self.state(&catalog, true)?,
             param_types: bound.param_types.clone(),
             params: params.into(),
             canceller: self.canceller.clone(),
             sequences: self.sequences.clone(),
-            repeats_upserts: false,
+            allows_repeated_upserts: false,
         })
     }
 
@@ -195,7 +195,7 @@ impl SqlSession {
     fn apply_pending_settings(&mut self) {
         let pending = std::mem::take(&mut *self.pending_settings.lock());
         if !pending.is_empty() {
-            self.settings_before.get_or_insert_with(|| self.settings.clone());
+            self.settings_at_begin.get_or_insert_with(|| self.settings.clone());
         }
         for (name, value, local) in pending {
             let settings = Arc::make_mut(&mut self.settings);
@@ -209,7 +209,7 @@ impl SqlSession {
     /// Releases the settings, cursors and advisory locks of a transaction that has ended.
     async fn after_transaction_end(&mut self, committed: bool) {
         self.block_options = None;
-        if let Some(before) = self.settings_before.take()
+        if let Some(before) = self.settings_at_begin.take()
             && !committed
         {
             Arc::make_mut(&mut self.settings).restore(&before);
@@ -238,9 +238,9 @@ impl SqlSession {
             return Box::pin(self.engine.external.send(outgoing?)).await.map(|()| true);
         }
         let has_events = self.current.txn().is_some_and(|txn| txn.has_events());
-        let reports = self.settings.reports_writes() && self.current.txn().is_some_and(|txn| txn.has_writes());
+        let reports_write = self.settings.reports_writes() && self.current.txn().is_some_and(|txn| txn.has_writes());
         let committed = self.current.commit().await;
-        if reports && matches!(committed, Ok(true)) {
+        if reports_write && matches!(committed, Ok(true)) {
             self.report_write();
         }
         if has_events && matches!(committed, Ok(true)) {
@@ -282,19 +282,19 @@ impl Session for SqlSession {
         }
         let parsed = parse::parse(sql);
         if parsed.is_err() {
-            self.engine.tallies.count_rejected();
+            self.engine.statement_stats.record_rejected();
             self.current.fail();
         }
         let parsed = parsed?;
         for name in parsed.iter().flat_map(|item| &item.cut) {
-            let cut = parse::cut(name);
-            self.notice("NOTICE", "42622", format!("identifier \"{name}\" will be truncated to \"{cut}\""));
+            let truncated = parse::cut(name);
+            self.notice("NOTICE", "42622", format!("identifier \"{name}\" will be truncated to \"{truncated}\""));
         }
         let statement = |item: parse::Item| Parsed { sql: sql[item.text].into(), tree: Arc::new(item.statement) };
         self.is_implicit_block |= parsed.len() > 1;
-        let is_plain = matches!(&parsed[..], [only] if only.cut.is_empty());
+        let is_cacheable = matches!(&parsed[..], [only] if only.cut.is_empty());
         let statements: Vec<Parsed> = parsed.into_iter().map(statement).collect();
-        if is_plain {
+        if is_cacheable {
             self.engine.plans.insert_parsed(sql, &statements[0]);
         }
         Ok(statements)
@@ -304,14 +304,14 @@ impl Session for SqlSession {
         let tree = statement.tree.downcast_ref::<Statement>().filter(|_| !self.current.is_failed())?;
         let cached = |sql: &Arc<str>| self.engine.plans.get(&self.plan_key(&self.catalog(), sql, param_types)?);
         let prepared = cached(&statement.sql).or_else(|| {
-            let (general, constants) = constants::generalized(tree)?;
-            Instance::prepared(&statement.sql, cached(&general.to_string().into())?, &constants)
+            let (parameterized, constants) = constants::generalized(tree)?;
+            Instance::prepared(&statement.sql, cached(&parameterized.to_string().into())?, &constants)
         })?;
-        crate::ddl::reduced_digits(tree).is_empty().then_some(prepared)
+        crate::ddl::types_with_excess_precision(tree).is_empty().then_some(prepared)
     }
 
     fn can_prepare_inline(&self, statement: &Parsed) -> bool {
-        self.current.is_failed() || statement.tree.downcast_ref::<Statement>().is_none_or(control::is_brief)
+        self.current.is_failed() || statement.tree.downcast_ref::<Statement>().is_none_or(control::is_short_control)
     }
 
     fn can_execute_inline(&self, prepared: &Prepared) -> bool {
@@ -323,19 +323,21 @@ impl Session for SqlSession {
                 Kind::Query => {
                     let optimized = bound.cached_plan(&self.catalog()).filter(|_| self.settings.small_plans());
                     bound.identity == *self.identity()
-                        && optimized.is_some_and(|o| o.small().is_some_and(|s| s.is_brief()))
+                        && optimized.is_some_and(|o| o.small_plan().is_some_and(|s| s.is_likely_short()))
                 }
-                Kind::Control => control::is_brief(&bound.statement),
-                Kind::Change => bound.identity == *self.identity() && dml::is_cheap(&bound.statement, &self.catalog()),
+                Kind::Control => control::is_short_control(&bound.statement),
+                Kind::Dml => bound.identity == *self.identity() && dml::is_cheap(&bound.statement, &self.catalog()),
                 _ => false,
             }
     }
 
-    fn name_statement(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
-        let sent = Arc::make_mut(&mut self.protocol_prepared);
+    fn set_statement_name(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
+        let statements = Arc::make_mut(&mut self.protocol_prepared);
         match prepared {
-            Some(prepared) => sent.insert(name.to_owned(), NamedStatement::new(prepared.clone(), prepared.sql.clone())),
-            None => sent.remove(name),
+            Some(prepared) => {
+                statements.insert(name.to_owned(), NamedStatement::new(prepared.clone(), prepared.sql.clone()))
+            }
+            None => statements.remove(name),
         };
     }
 
@@ -344,7 +346,7 @@ impl Session for SqlSession {
             .tree
             .downcast::<Statement>()
             .map_err(|_| Error::internal("statement was parsed by a different engine"))?;
-        for name in crate::ddl::reduced_digits(&tree) {
+        for name in crate::ddl::types_with_excess_precision(&tree) {
             self.notice(
                 "WARNING",
                 "22023",
@@ -355,10 +357,10 @@ impl Session for SqlSession {
             Err(transaction::failed())
         } else {
             let interrupt = Interrupt::new(self.canceller.clone(), self.settings.statement_timeout());
-            interrupt.during(self.prepare_statement(statement.sql, tree, param_types)).await
+            interrupt.scope(self.prepare_statement(statement.sql, tree, param_types)).await
         };
         if result.is_err() {
-            self.engine.tallies.count_rejected();
+            self.engine.statement_stats.record_rejected();
             self.current.fail();
         }
         result
@@ -374,16 +376,22 @@ impl Session for SqlSession {
             biased;
             () = canceller.cancelled() => Err(context::cancelled()),
             () = deadline(timeout), if !timeout.is_zero() => Err(timed_out()),
-            result = interrupt.during(self.run(prepared, params)) => result,
+            result = interrupt.scope(self.run(prepared, params)) => result,
         };
         // Internal sessions are not counted in the statistics.
         let is_internal = self.process_id < 0;
         let result = if is_internal {
             result
         } else {
-            self.engine.tallies.count(prepared, self.current.txn(), &self.replica_usage, started_at, result)
+            self.engine.statement_stats.record_statement(
+                prepared,
+                self.current.txn(),
+                &self.replica_usage,
+                started_at,
+                result,
+            )
         };
-        let result = self.watch_forwarding(prepared, result);
+        let result = self.apply_forwarding_policy(prepared, result);
         if let Err(error) = &result {
             tracing::debug!(sqlstate = error.kind().sqlstate(), error = %error, "statement failed");
             self.current.fail();
@@ -393,9 +401,9 @@ impl Session for SqlSession {
 
     async fn sync(&mut self, failed: bool) -> Result<()> {
         self.is_implicit_block = false;
-        let ended = if self.current.is_explicit() { Ok(()) } else { self.end_statement(failed).await };
+        let result = if self.current.is_explicit() { Ok(()) } else { self.end_statement(failed).await };
         self.activity.set_idle(self.current.status());
-        ended
+        result
     }
 
     fn needs_stored_response(&self, sql: &str) -> Result<bool> {
@@ -406,8 +414,8 @@ impl Session for SqlSession {
         SqlSession::find_stored_response(self, key).await
     }
 
-    async fn store_response(&mut self, key: &RequestKey, answer: StoredResponse) -> Result<()> {
-        SqlSession::store_response(self, key, answer).await
+    async fn store_response(&mut self, key: &RequestKey, response: StoredResponse) -> Result<()> {
+        SqlSession::store_response(self, key, response).await
     }
 
     async fn add_blob(&mut self, blob: &Blob, site: Option<&Site>, lost: Option<&Blob>) -> Result<Option<Blob>> {
@@ -431,8 +439,8 @@ impl Session for SqlSession {
     }
 
     fn setting(&self, name: &str) -> Option<String> {
-        let special = leaderless::clock_setting(name, &self.clock, &*self.engine.cluster);
-        special.or_else(|| self.settings.get(name).ok().map(str::to_owned))
+        let clock_value = leaderless::clock_setting(name, &self.clock, &*self.engine.cluster);
+        clock_value.or_else(|| self.settings.get(name).ok().map(str::to_owned))
     }
 
     fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {

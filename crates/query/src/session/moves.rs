@@ -21,8 +21,8 @@ impl SqlSession {
             _ => return Err(Error::internal("statement is not MOVE FRAGMENT or CANCEL MOVE")),
         };
         self.check_not_in_block(tag)?;
-        let (table, at) = catalog.fragment_named(table.as_deref(), fragment)?;
-        let (table, fragment) = (table.name.clone(), table.fragments[at].name.clone());
+        let (table, fragment_index) = catalog.fragment_named(table.as_deref(), fragment)?;
+        let (table, fragment) = (table.name.clone(), table.fragments[fragment_index].name.clone());
         match statement {
             Statement::MoveFragment { from, to, wait, .. } => {
                 let (from, to, wait) = (from.clone(), to.clone(), *wait);
@@ -58,20 +58,20 @@ impl SqlSession {
     }
 
     /// Executes REBALANCE, DRAIN NODE or REMOVE NODE.
-    pub(super) async fn rebalance(&mut self, order: RebalanceRequest) -> Result<Execution> {
+    pub(super) async fn rebalance(&mut self, request: RebalanceRequest) -> Result<Execution> {
         let cluster = self.engine.cluster.clone();
         privileges::check_administrator(
             &cluster.catalog(),
             &self.identity().current_user,
             "move fragments between nodes",
         )?;
-        let tag = match order {
-            RebalanceRequest { leaving: None, .. } => "REBALANCE",
+        let tag = match request {
+            RebalanceRequest { drained_node: None, .. } => "REBALANCE",
             RebalanceRequest { remove: false, .. } => "DRAIN NODE",
             RebalanceRequest { remove: true, .. } => "REMOVE NODE",
         };
         self.check_not_in_block(tag)?;
-        cluster.maintenance().rebalance(order).await?;
+        cluster.maintenance().rebalance(request).await?;
         Ok(Execution::Done { tag, rows: None })
     }
 

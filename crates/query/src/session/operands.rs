@@ -4,7 +4,7 @@
 //! would leave too little room for the other operand's integer part, and the statement would fail with 22003.
 //!
 //! Invariant: a truncated parameter gives the same result as the original when it is compared with, or rounded to the
-//! scale of, any column, cast or literal of the statement. Arithmetic uses at least [`KEPT_DIGITS`] fractional digits.
+//! scale of, any column, cast or literal of the statement. Arithmetic uses at least [`MIN_OPERAND_SCALE`] fractional digits.
 
 use super::bound::Bound;
 use super::names;
@@ -18,41 +18,41 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// Minimum number of fractional digits that an operand keeps. This leaves room for any `bigint`.
-const KEPT_DIGITS: i8 = 18;
+const MIN_OPERAND_SCALE: i8 = 18;
 
 /// Reduces the scale of the parameters that are operands in the statement.
-pub(super) fn shorten(bound: &Bound, catalog: &Catalog, params: &mut [Value]) {
+pub(super) fn truncate_operands(bound: &Bound, catalog: &Catalog, params: &mut [Value]) {
     let Statement::Sql(ast) = bound.statement.as_ref() else { return };
-    if !params.iter().any(is_long) {
+    if !params.iter().any(exceeds_min_scale) {
         return;
     }
-    let kept = KEPT_DIGITS.max(widest_scale(ast, catalog).saturating_add(1));
-    for at in operands(ast) {
-        if let Some(value) = params.get_mut(at) {
-            truncate(value, kept);
+    let max_scale = MIN_OPERAND_SCALE.max(widest_scale(ast, catalog).saturating_add(1));
+    for param_index in operands(ast) {
+        if let Some(value) = params.get_mut(param_index) {
+            truncate(value, max_scale);
         }
     }
 }
 
-fn is_long(value: &Value) -> bool {
+fn exceeds_min_scale(value: &Value) -> bool {
     match value {
-        Value::Numeric(_, scale) => *scale > KEPT_DIGITS,
-        Value::Array(items) => items.iter().any(is_long),
+        Value::Numeric(_, scale) => *scale > MIN_OPERAND_SCALE,
+        Value::Array(items) => items.iter().any(exceeds_min_scale),
         _ => false,
     }
 }
 
 /// Truncates a value to `max_scale` fractional digits. If nonzero digits are dropped, the last digit is made nonzero,
 /// so the value stays strictly between the same two numbers of a smaller scale.
-fn truncate(value: &mut Value, kept: i8) {
+fn truncate(value: &mut Value, max_scale: i8) {
     match value {
-        Value::Numeric(unscaled, scale) if *scale > kept => {
-            let factor = 10_i128.pow(u32::from(scale.abs_diff(kept)));
-            let short = *unscaled / factor;
-            let looks_exact = short % 10 == 0 && *unscaled % factor != 0;
-            (*unscaled, *scale) = (if looks_exact { short + unscaled.signum() } else { short }, kept);
+        Value::Numeric(unscaled, scale) if *scale > max_scale => {
+            let factor = 10_i128.pow(u32::from(scale.abs_diff(max_scale)));
+            let truncated = *unscaled / factor;
+            let looks_exact = truncated % 10 == 0 && *unscaled % factor != 0;
+            (*unscaled, *scale) = (if looks_exact { truncated + unscaled.signum() } else { truncated }, max_scale);
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| truncate(item, kept)),
+        Value::Array(items) => items.iter_mut().for_each(|item| truncate(item, max_scale)),
         _ => {}
     }
 }
@@ -65,7 +65,7 @@ fn operands(ast: &Ast) -> BTreeSet<usize> {
             _ => placeholder(expr),
         }
     }
-    let mut found = BTreeSet::new();
+    let mut param_indexes = BTreeSet::new();
     let _ = syntax::expressions(ast, |expr| {
         let sides: Vec<&Expr> = match expr {
             Expr::BinaryOp { left, right, .. } | Expr::AnyOp { left, right, .. } | Expr::AllOp { left, right, .. } => {
@@ -76,11 +76,11 @@ fn operands(ast: &Ast) -> BTreeSet<usize> {
             _ => vec![],
         };
         if sides.iter().any(|side| parameter(side).is_none()) {
-            found.extend(sides.into_iter().filter_map(parameter));
+            param_indexes.extend(sides.into_iter().filter_map(parameter));
         }
         ControlFlow::Continue(())
     });
-    found
+    param_indexes
 }
 
 /// Returns the largest scale among the statement's casts, its literals, and the columns of the tables that it reads or

@@ -21,7 +21,7 @@ pub(super) struct OptimizedQuery {
     pub(super) plan: LogicalPlan,
     /// The field that the plan expects for each parameter, by position.
     parameters: Vec<Option<FieldRef>>,
-    small: OnceLock<Option<SmallPlan>>,
+    small_plan: OnceLock<Option<SmallPlan>>,
 }
 
 impl OptimizedQuery {
@@ -32,20 +32,20 @@ impl OptimizedQuery {
     pub(super) fn new(catalog: Arc<Catalog>, plan: LogicalPlan, parameters: usize) -> Result<Arc<OptimizedQuery>> {
         let mut fields = plan.get_parameter_fields().map_err(read::map_error)?;
         let parameters = (1..=parameters).map(|number| fields.remove(&format!("${number}")).flatten()).collect();
-        Ok(Arc::new(OptimizedQuery { catalog, plan, parameters, small: OnceLock::new() }))
+        Ok(Arc::new(OptimizedQuery { catalog, plan, parameters, small_plan: OnceLock::new() }))
     }
 
     /// Returns true if [`OptimizedQuery::compile`] has been called.
     pub(super) fn is_compiled(&self) -> bool {
-        self.small.get().is_some()
+        self.small_plan.get().is_some()
     }
 
     pub(super) fn compile(&self, state: &SessionState, cluster: &dyn Cluster) {
-        self.small.get_or_init(|| SmallPlan::try_compile(&self.plan, self.parameters.len(), state, cluster));
+        self.small_plan.get_or_init(|| SmallPlan::try_compile(&self.plan, self.parameters.len(), state, cluster));
     }
 
-    pub(super) fn small(&self) -> Option<&SmallPlan> {
-        self.small.get()?.as_ref()
+    pub(super) fn small_plan(&self) -> Option<&SmallPlan> {
+        self.small_plan.get()?.as_ref()
     }
 
     /// Converts parameter values to the types that the plan expects. Returns `None` if one is missing or would be
@@ -59,8 +59,8 @@ impl OptimizedQuery {
         if values.len() < self.parameters.len() || params::exceed_scale(types, values) {
             return Ok(None);
         }
-        let each = values.iter().zip(types).zip(&self.parameters);
-        each.map(|((value, ty), expected)| argument(value, ty, expected.as_ref(), zone)).collect()
+        let typed_values = values.iter().zip(types).zip(&self.parameters);
+        typed_values.map(|((value, ty), expected)| argument(value, ty, expected.as_ref(), zone)).collect()
     }
 
     /// Returns the plan with the arguments substituted.
@@ -88,6 +88,6 @@ fn argument(value: &Value, ty: &SqlType, expected: Option<&FieldRef>, zone: &Zon
         return Ok(None);
     }
     let Ok(cast) = scalar.cast_to(expected) else { return Ok(None) };
-    let same = cast.cast_to(&scalar.data_type()).is_ok_and(|back| back == scalar);
-    Ok(same.then_some(cast))
+    let is_lossless = cast.cast_to(&scalar.data_type()).is_ok_and(|back| back == scalar);
+    Ok(is_lossless.then_some(cast))
 }

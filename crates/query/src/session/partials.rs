@@ -31,16 +31,16 @@ struct CachedPartial {
 
 /// A size-bounded cache of partial aggregates.
 pub(super) struct PartialAggregateCache {
-    parts: moka::sync::Cache<Key, Arc<CachedPartial>>,
+    entries: moka::sync::Cache<Key, Arc<CachedPartial>>,
     capacity: usize,
 }
 
 impl PartialAggregateCache {
     /// Creates a cache that holds at most `capacity` bytes.
     pub(super) fn new(capacity: u64) -> Self {
-        let weigh = |_: &Key, part: &Arc<CachedPartial>| u32::try_from(part.bytes).unwrap_or(u32::MAX);
-        let parts = moka::sync::Cache::builder().max_capacity(capacity).weigher(weigh).build();
-        PartialAggregateCache { parts, capacity: usize::try_from(capacity).unwrap_or(usize::MAX) }
+        let weigh = |_: &Key, partial: &Arc<CachedPartial>| u32::try_from(partial.bytes).unwrap_or(u32::MAX);
+        let entries = moka::sync::Cache::builder().max_capacity(capacity).weigher(weigh).build();
+        PartialAggregateCache { entries, capacity: usize::try_from(capacity).unwrap_or(usize::MAX) }
     }
 
     /// Replaces the aggregates in an optimized plan with their per-fragment partial results. The plan must depend only
@@ -74,35 +74,38 @@ impl PartialAggregateCache {
         aggregate: &PerFragmentAggregate,
     ) -> Result<Option<Vec<RecordBatch>>> {
         let (plan_key, table) =
-            (Arc::new((aggregate.partial.clone(), cx.access.identity.clone())), &aggregate.table.table);
-        let (mut all, mut total) = (vec![], 0);
-        for at in aggregate.table.all_fragments() {
-            let key = (plan_key.clone(), at);
-            let version = cx.txn.versions(&[FragmentRef { table: table.clone(), at }]).await?;
-            let cached =
-                self.parts.get(&key).filter(|part| Some(&part.version) == version.as_ref() && part.table == *table);
+            (Arc::new((aggregate.partial.clone(), cx.session_view.identity.clone())), &aggregate.table.table);
+        let (mut all_batches, mut total_bytes) = (vec![], 0);
+        for fragment_index in aggregate.table.all_fragments() {
+            let key = (plan_key.clone(), fragment_index);
+            let version = cx.txn.versions(&[FragmentRef { table: table.clone(), position: fragment_index }]).await?;
+            let cached = self
+                .entries
+                .get(&key)
+                .filter(|partial| Some(&partial.version) == version.as_ref() && partial.table == *table);
             counter!("atoll_refresh_fragments_total", "outcome" => if cached.is_some() { "kept" } else { "read" })
                 .increment(1);
-            if let Some(part) = cached {
-                total += part.bytes;
-                all.extend_from_slice(&part.batches);
+            if let Some(partial) = cached {
+                total_bytes += partial.bytes;
+                all_batches.extend_from_slice(&partial.batches);
                 continue;
             }
-            let (_, mut stream) = cx.execute(&aggregate.partial_for_fragment(at).map_err(map_error)?).await?;
+            let (_, mut stream) =
+                cx.execute(&aggregate.partial_for_fragment(fragment_index).map_err(map_error)?).await?;
             let (mut batches, mut bytes) = (vec![], ENTRY_OVERHEAD_BYTES);
             while let Some(batch) = stream.try_next().await? {
                 bytes += batch.get_array_memory_size();
-                if total + bytes > self.capacity {
+                if total_bytes + bytes > self.capacity {
                     return Ok(None);
                 }
                 batches.push(batch);
             }
-            total += bytes;
-            all.extend_from_slice(&batches);
+            total_bytes += bytes;
+            all_batches.extend_from_slice(&batches);
             if let Some(version) = version {
-                self.parts.insert(key, Arc::new(CachedPartial { table: table.clone(), version, batches, bytes }));
+                self.entries.insert(key, Arc::new(CachedPartial { table: table.clone(), version, batches, bytes }));
             }
         }
-        Ok(Some(all))
+        Ok(Some(all_batches))
     }
 }

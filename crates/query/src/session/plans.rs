@@ -19,7 +19,7 @@ pub(crate) struct Key {
     catalog: usize,
     identity: Identity,
     sql: Arc<str>,
-    declared: Vec<Option<SqlType>>,
+    declared_types: Vec<Option<SqlType>>,
 }
 
 /// The cache of bound statements.
@@ -27,7 +27,7 @@ pub(crate) struct PlanCache {
     /// Each entry keeps its catalog alive, so that no other catalog can have the same address.
     entries: moka::sync::Cache<Key, (Arc<Catalog>, Arc<Prepared>)>,
     /// Syntax trees of single parameterized statements, which are likely to recur.
-    trees: moka::sync::Cache<String, Parsed>,
+    syntax_trees: moka::sync::Cache<String, Parsed>,
     /// The address of the catalog that the entries belong to.
     catalog: AtomicUsize,
 }
@@ -40,7 +40,7 @@ impl PlanCache {
     /// Creates a cache that holds at most `capacity` statements.
     pub(crate) fn new(capacity: usize) -> Self {
         PlanCache {
-            trees: moka::sync::Cache::new(capacity as u64),
+            syntax_trees: moka::sync::Cache::new(capacity as u64),
             entries: moka::sync::Cache::new(capacity as u64),
             catalog: AtomicUsize::new(0),
         }
@@ -48,13 +48,13 @@ impl PlanCache {
 
     /// Returns the cached syntax tree for a statement text.
     pub(crate) fn parsed(&self, sql: &str) -> Option<Parsed> {
-        is_likely_to_recur(sql).then(|| self.trees.get(sql))?
+        is_likely_to_recur(sql).then(|| self.syntax_trees.get(sql))?
     }
 
     /// Caches the syntax tree of a single statement if it is likely to recur.
     pub(crate) fn insert_parsed(&self, sql: &str, statement: &Parsed) {
         if is_likely_to_recur(sql) {
-            self.trees.insert(sql.to_owned(), statement.clone());
+            self.syntax_trees.insert(sql.to_owned(), statement.clone());
         }
     }
 
@@ -74,7 +74,7 @@ impl PlanCache {
         if self.catalog.swap(address, Ordering::Relaxed) != address {
             self.entries.invalidate_all();
         }
-        Some(Key { catalog: address, identity: identity.clone(), sql: sql.clone(), declared: declared.to_vec() })
+        Some(Key { catalog: address, identity: identity.clone(), sql: sql.clone(), declared_types: declared.to_vec() })
     }
 
     /// Returns the cached bound statement.
@@ -84,11 +84,11 @@ impl PlanCache {
 
     /// Caches a bound statement if it is of a kind that requires planning.
     pub(crate) fn insert(&self, key: Key, catalog: &Arc<Catalog>, prepared: &Arc<Prepared>) {
-        let planned = prepared
+        let requires_planning = prepared
             .plan
             .downcast_ref::<Bound>()
-            .is_some_and(|bound| matches!(bound.kind, Kind::Query | Kind::Keyed(_) | Kind::Change));
-        if planned {
+            .is_some_and(|bound| matches!(bound.kind, Kind::Query | Kind::Keyed(_) | Kind::Dml));
+        if requires_planning {
             self.entries.insert(key, (catalog.clone(), prepared.clone()));
         }
     }

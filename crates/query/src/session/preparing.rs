@@ -43,10 +43,14 @@ impl SqlSession {
             return Ok(prepared);
         }
         let state = self.state(&catalog, false)?;
-        let binder =
-            bound::Binder { engine: &self.engine.read, state: &state, catalog: &catalog, identity: self.identity() };
+        let binder = bound::Binder {
+            engine: &self.engine.read_engine,
+            state: &state,
+            catalog: &catalog,
+            identity: self.identity(),
+        };
         let (bound, columns) = binder.bind(statement, declared).await?;
-        if matches!(bound.kind, Kind::Change) {
+        if matches!(bound.kind, Kind::Dml) {
             // Type inference ignores planning errors. If planning was interrupted, the inferred types are incomplete
             // and must not be cached.
             read::check_planning().map_err(read::map_error)?;
@@ -82,11 +86,11 @@ impl SqlSession {
     /// Prepares a query by turning its constants into parameters, so that queries that differ only in constants share
     /// one plan.
     pub(super) async fn prepare_as_instance(&mut self, sql: &Arc<str>, statement: &Statement) -> Option<Arc<Prepared>> {
-        let (general, constants) = constants::generalized(statement)?;
-        let text: Arc<str> = general.to_string().into();
+        let (parameterized, constants) = constants::generalized(statement)?;
+        let text: Arc<str> = parameterized.to_string().into();
         self.plan_key(&self.catalog(), &text, &[])?;
         // Ignore errors here, so that they are reported for the query as it was written.
-        let shared_plan = self.bind(text, Arc::new(Statement::Sql(Box::new(general))), &[]).await.ok()?;
+        let shared_plan = self.bind(text, Arc::new(Statement::Sql(Box::new(parameterized))), &[]).await.ok()?;
         Instance::prepared(sql, shared_plan, &constants)
     }
 
@@ -97,7 +101,7 @@ impl SqlSession {
         prepared: &Prepared,
         bound: &Bound,
     ) -> Result<Arc<Bound>> {
-        let rebound = self.bind(prepared.sql.clone(), bound.statement.clone(), &declared(bound)).await?;
+        let rebound = self.bind(prepared.sql.clone(), bound.statement.clone(), &declared_types(bound)).await?;
         check_result_types(prepared, rebound.columns.iter().map(|c| &c.ty))?;
         let bound = rebound
             .plan
@@ -127,15 +131,15 @@ pub(super) fn check_result_types<'t>(
     prepared: &Prepared,
     types: impl ExactSizeIterator<Item = &'t SqlType>,
 ) -> Result<()> {
-    let same = prepared.columns.len() == types.len()
+    let types_match = prepared.columns.len() == types.len()
         && prepared.columns.iter().zip(types).all(|(a, ty)| a.ty.pg_oid() == ty.pg_oid());
-    if same {
+    if types_match {
         return Ok(());
     }
     Err(Error::new(ErrorKind::NotSupported, "cached plan must not change result type")
         .hint("The tables have changed since the statement was prepared. Prepare it again."))
 }
 
-fn declared(bound: &Bound) -> Vec<Option<SqlType>> {
+fn declared_types(bound: &Bound) -> Vec<Option<SqlType>> {
     bound.param_types.iter().cloned().map(Some).collect()
 }

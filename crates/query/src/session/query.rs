@@ -34,18 +34,18 @@ impl SqlSession {
         prepared: &Arc<Prepared>,
         params: Vec<Value>,
     ) -> Result<Execution> {
-        if bound.locks || bound.materializes_ctes {
+        if bound.has_locking_clause || bound.materializes_ctes {
             return Box::pin(run_with_materialization(self.context(txn, bound, params)?, bound, prepared)).await;
         }
         let optimized = match bound.cached_plan(&txn.catalog()).filter(|optimized| optimized.is_compiled()) {
             Some(optimized) => optimized,
             None => Box::pin(bound.optimize(&self.context(txn, bound, vec![])?)).await?,
         };
-        let small = optimized.small().filter(|_| self.settings.small_plans());
-        let was_brief = small.is_some_and(|small| small.is_brief());
-        if let Some(small) = small
+        let small_plan = optimized.small_plan().filter(|_| self.settings.small_plans());
+        let expected_short = small_plan.is_some_and(|small_plan| small_plan.is_likely_short());
+        if let Some(small_plan) = small_plan
             && let Some(arguments) = optimized.arguments(&params, &bound.param_types, &bound.identity.zone)?
-            && let Some(batch) = small.run(&**txn, &*self.engine.cluster, arguments).await?
+            && let Some(batch) = small_plan.run(&**txn, &*self.engine.cluster, arguments).await?
         {
             return stream_result(
                 prepared,
@@ -54,13 +54,13 @@ impl SqlSession {
             );
         }
         let (cx, bound, prepared) = (self.context(txn, bound, params)?, bound.clone(), prepared.clone());
-        let general = Box::pin(async move { start_query(&cx, &bound.plan(&cx).await?, &prepared).await });
+        let general_query = Box::pin(async move { start_query(&cx, &bound.plan(&cx).await?, &prepared).await });
         // The query was expected to be short, so it started on a thread shared with other connections. Move it to the
         // worker runtime.
-        let Some(workers) = self.engine.workers.get().filter(|_| was_brief) else { return general.await };
+        let Some(workers) = self.engine.workers.get().filter(|_| expected_short) else { return general_query.await };
         let task = {
             let _runtime_guard = workers.enter();
-            SpawnedTask::spawn(general)
+            SpawnedTask::spawn(general_query)
         };
         task.join_unwind()
             .await
@@ -88,7 +88,7 @@ async fn run_with_materialization(cx: StatementContext, bound: &Bound, prepared:
 /// Starts a plan and waits for its first batch.
 async fn start_query(cx: &StatementContext, plan: &LogicalPlan, prepared: &Prepared) -> Result<Execution> {
     let (schema, stream) = cx.execute(plan).await?;
-    let mut stream = cancellable_stream(&cx.canceller, &cx.access.settings, stream).peekable();
+    let mut stream = cancellable_stream(&cx.canceller, &cx.session_view.settings, stream).peekable();
     if let Some(Err(error)) = Pin::new(&mut stream).next_if(Result::is_err).await {
         return Err(error);
     }

@@ -14,10 +14,10 @@ impl SqlSession {
     pub(super) fn authorize(&mut self, bound: &Bound, catalog: Arc<Catalog>) -> Result<()> {
         let auth = self.authorization_context(catalog);
         let role = &self.settings.identity().current_user;
-        if self.authority.skips_checks(&auth, role) {
+        if self.superuser_cache.skips_checks(&auth, role) {
             return Ok(());
         }
-        bound.checked.check(&bound.statement, &auth, role)
+        bound.privilege_check.check(&bound.statement, &auth, role)
     }
 
     /// Returns the authorization context for a transaction that sees `catalog`.

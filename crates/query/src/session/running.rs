@@ -48,27 +48,29 @@ impl SqlSession {
             Box::pin(self.materialize_cursors()).await?;
         }
         if self.advisory.has_any() {
-            Box::pin(self.advisory.confirm()).await?;
+            Box::pin(self.advisory.revalidate()).await?;
         }
         // True if the statement is the first in its transaction, so a rollback loses no earlier work.
         let is_first_statement = self.current.txn().is_none();
-        let reads_once = is_first_statement && matches!(bound.kind, Kind::Query) && !bound.locks;
-        let mut txn = self.statement_transaction(reads_once)?;
+        let is_standalone_read = is_first_statement && matches!(bound.kind, Kind::Query) && !bound.has_locking_clause;
+        let mut txn = self.statement_transaction(is_standalone_read)?;
         let mut begin_result = txn.begin_statement().await;
         if exceed_scale(&bound.param_types, &params) {
-            operands::shorten(&bound, &txn.catalog(), &mut params);
+            operands::truncate_operands(&bound, &txn.catalog(), &mut params);
         }
         let (mut attempt, mut waiting_since) = (0, None);
         loop {
-            let done = match begin_result {
+            let result = match begin_result {
                 Ok(()) => self.run_bound(&txn, &bound, prepared, &params).await,
                 Err(error) => Err(error),
             };
             // If DDL committed before the statement acquired its table lock, restart the statement. The lock is still
             // held.
-            match done {
+            match result {
                 Err(e)
-                    if e.is_before_any_effect() && attempt < MAX_ATTEMPTS && can_restart(&txn, &bound, reads_once) =>
+                    if e.is_before_any_effect()
+                        && attempt < MAX_ATTEMPTS
+                        && can_restart(&txn, &bound, is_standalone_read) =>
                 {
                     attempt += 1;
                     begin_result = txn.begin_statement().await;
@@ -86,21 +88,21 @@ impl SqlSession {
                         // does. Back off.
                         tokio::time::sleep(attempt * RETRY_DELAY).await;
                     }
-                    txn = self.statement_transaction(reads_once)?;
+                    txn = self.statement_transaction(is_standalone_read)?;
                     begin_result = txn.begin_statement().await;
                 }
                 // The coordinator is changing and the statement had no effect, so retry it in the next term.
                 Err(e)
                     if is_first_statement
-                        && is_between_terms(&e)
+                        && is_coordinator_change_error(&e)
                         && waiting_since.get_or_insert_with(Instant::now).elapsed() < TERM_WAIT_TIMEOUT =>
                 {
                     self.current.rollback();
                     tokio::time::sleep(RETRY_DELAY).await;
-                    txn = self.statement_transaction(reads_once)?;
+                    txn = self.statement_transaction(is_standalone_read)?;
                     begin_result = txn.begin_statement().await;
                 }
-                done => return done,
+                result => return result,
             }
         }
     }
@@ -124,20 +126,20 @@ impl SqlSession {
         if uses_result_cache && let Some(lookup) = self.cache_lookup(&**txn, bound, prepared, params)? {
             let engine = self.engine.clone();
             return Box::pin(async move {
-                match engine.cache.find(&lookup, &**txn, &prepared.columns).await? {
+                match engine.result_cache.find(&lookup, &**txn, &prepared.columns).await? {
                     Some(cached) => Ok(cached),
                     None => {
-                        let found = self.run_kind(txn, bound, prepared, params).await?;
-                        engine.cache.store(lookup, &**txn, found).await
+                        let execution = self.dispatch(txn, bound, prepared, params).await?;
+                        engine.result_cache.store(lookup, &**txn, execution).await
                     }
                 }
             })
             .await;
         }
-        self.run_kind(txn, bound, prepared, params).await
+        self.dispatch(txn, bound, prepared, params).await
     }
 
-    async fn run_kind(
+    async fn dispatch(
         &mut self,
         txn: &Arc<dyn Transaction>,
         bound: &Arc<Bound>,
@@ -149,15 +151,15 @@ impl SqlSession {
                 if plan.is_read_only() {
                     Box::pin(self.query(txn, bound, prepared, params.to_vec())).await
                 } else {
-                    Box::pin(self.change(txn, bound, prepared, params.to_vec())).await
+                    Box::pin(self.execute_dml(txn, bound, prepared, params.to_vec())).await
                 }
             }
             Kind::Keyed(plan) => match keyed::run(plan, txn, &bound.param_types, params, &bound.identity.zone).await? {
-                Some(done) => Ok(done),
+                Some(result) => Ok(result),
                 None => Box::pin(self.rebind_and_run(txn, bound, prepared, params)).await,
             },
             Kind::Query => Box::pin(self.query(txn, bound, prepared, params.to_vec())).await,
-            Kind::Change => Box::pin(self.change(txn, bound, prepared, params.to_vec())).await,
+            Kind::Dml => Box::pin(self.execute_dml(txn, bound, prepared, params.to_vec())).await,
             Kind::Explain => Box::pin(self.explain(txn, bound, params.to_vec())).await,
             Kind::Copy => Box::pin(self.copy(txn, bound, params.to_vec())).await,
             Kind::Ddl => Box::pin(self.run_ddl(txn, bound, params.to_vec())).await,
@@ -185,23 +187,23 @@ impl SqlSession {
                 })
             }
             Kind::Query => self.query(txn, &bound, prepared, params.to_vec()).await,
-            _ => self.change(txn, &bound, prepared, params.to_vec()).await,
+            _ => self.execute_dml(txn, &bound, prepared, params.to_vec()).await,
         }
     }
 }
 
 /// Returns true if a statement failed without effect because of a coordinator change.
-fn is_between_terms(error: &Error) -> bool {
+fn is_coordinator_change_error(error: &Error) -> bool {
     error.kind() == ErrorKind::CoordinatorChanged && error.outcome() == Outcome::Determinate
 }
 
 /// Returns true if a statement that has had no effect may restart with a newer catalog. A query with DML in WITH may
 /// not, because another part of it may have changed rows.
-fn can_restart(txn: &Arc<dyn Transaction>, bound: &Bound, reads_once: bool) -> bool {
+fn can_restart(txn: &Arc<dyn Transaction>, bound: &Bound, is_standalone_read: bool) -> bool {
     let is_single_step = match (&bound.kind, bound.statement.as_ref()) {
         (Kind::Keyed(_) | Kind::Copy, _) => true,
-        (Kind::Change, Statement::Sql(ast)) => !matches!(ast.as_ref(), Ast::Query(_)),
-        _ => reads_once,
+        (Kind::Dml, Statement::Sql(ast)) => !matches!(ast.as_ref(), Ast::Query(_)),
+        _ => is_standalone_read,
     };
     is_single_step && txn.options().isolation == Isolation::ReadCommitted
 }

@@ -38,7 +38,7 @@ pub(super) fn statements(statements: &NamedStatements, from_sql: bool) -> impl I
     statements.iter().map(move |(name, named)| {
         let types = named.prepared.param_types.iter().map(|ty| {
             let name = ty.to_string();
-            text(name.split_once('(').map_or(name.as_str(), |(plain, _)| plain))
+            text(name.split_once('(').map_or(name.as_str(), |(base_name, _)| base_name))
         });
         vec![
             text(name),

@@ -23,8 +23,8 @@ impl SqlSession {
             Set::SingleAssignment { variable, values, scope, .. } => {
                 let name = variable.to_string().replace('"', "");
                 let value = match values.as_slice() {
-                    [one] if is_default(one) => None,
-                    many => Some(many.iter().map(setting_value).collect::<Vec<_>>().join(", ")),
+                    [single_value] if is_default(single_value) => None,
+                    value_list => Some(value_list.iter().map(setting_value).collect::<Vec<_>>().join(", ")),
                 };
                 if name.eq_ignore_ascii_case("transaction_isolation") && self.is_in_block() {
                     let level = value.as_deref().and_then(|v| settings::isolation(&v.to_lowercase()));
@@ -34,24 +34,24 @@ impl SqlSession {
                             "invalid value for parameter \"transaction_isolation\"",
                         ));
                     };
-                    return self.change_block(|o| o.isolation = level);
+                    return self.change_block_options(|o| o.isolation = level);
                 }
                 if name.eq_ignore_ascii_case("transaction_read_only") && self.is_in_block() {
                     let mut probe = self.settings.as_ref().clone();
                     probe.set("transaction_read_only", value.as_deref())?;
-                    let on = probe.get("transaction_read_only")? == "on";
-                    return self.change_block(|o| o.read_only = on);
+                    let read_only = probe.get("transaction_read_only")? == "on";
+                    return self.change_block_options(|o| o.read_only = read_only);
                 }
                 if name.eq_ignore_ascii_case("atoll.read_consistency") && self.is_in_block() {
                     self.set_one(&name, value.as_deref(), *scope == Some(ContextModifier::Local))?;
                     let consistency = self.settings.read_consistency();
-                    return self.change_block(|o| o.read_consistency = consistency);
+                    return self.change_block_options(|o| o.read_consistency = consistency);
                 }
                 self.set_one(&name, value.as_deref(), *scope == Some(ContextModifier::Local))
             }
             Set::SetTimeZone { value, local } => {
                 let value = match value {
-                    Expr::Interval(offset) => Some(hours(&offset.value)?),
+                    Expr::Interval(offset) => Some(interval_to_hours(&offset.value)?),
                     value => {
                         (!is_default(value)).then(|| setting_value(value)).filter(|v| !v.eq_ignore_ascii_case("local"))
                     }
@@ -70,9 +70,9 @@ impl SqlSession {
                             Arc::make_mut(&mut self.settings).set("default_transaction_isolation", Some(&level))?;
                         }
                         TransactionMode::AccessMode(access) => {
-                            let on = matches!(access, TransactionAccessMode::ReadOnly);
+                            let read_only = matches!(access, TransactionAccessMode::ReadOnly);
                             Arc::make_mut(&mut self.settings)
-                                .set("default_transaction_read_only", Some(if on { "on" } else { "off" }))?;
+                                .set("default_transaction_read_only", Some(if read_only { "on" } else { "off" }))?;
                         }
                     }
                 }
@@ -86,7 +86,7 @@ impl SqlSession {
                 let modes = modes.clone();
                 let mut options = self.block_options.unwrap_or_else(|| self.options());
                 apply_modes(&mut options, &modes)?;
-                self.change_block(|o| *o = options)
+                self.change_block_options(|o| *o = options)
             }
             Set::SetRole { context_modifier, role_name } => {
                 // NONE is parsed as no name.
@@ -114,7 +114,7 @@ impl SqlSession {
     }
 
     /// Changes the options of a transaction block that has not run a statement yet.
-    fn change_block(&mut self, change: impl FnOnce(&mut BranchOptions)) -> Result<()> {
+    fn change_block_options(&mut self, change: impl FnOnce(&mut BranchOptions)) -> Result<()> {
         let before = self.block_options.unwrap_or_else(|| self.options());
         let mut options = before;
         change(&mut options);
@@ -151,7 +151,7 @@ impl SqlSession {
 }
 
 /// Converts an interval to the hour offset that the `TimeZone` setting expects.
-fn hours(interval: &Expr) -> Result<String> {
+fn interval_to_hours(interval: &Expr) -> Result<String> {
     let text = setting_value(interval);
     let offset = atoll_model::text::parse_interval(&text)?;
     if offset.months != 0 || offset.days != 0 {

@@ -125,7 +125,7 @@ const READ_ONLY_SETTINGS: [&str; 12] = [
 const ROLE_SETTINGS: [&str; 2] = ["role", "is_superuser"];
 
 /// Maximum number of user-defined settings in a session.
-const MAX_CUSTOM: usize = 1024;
+const MAX_CUSTOM_SETTINGS: usize = 1024;
 
 /// The settings of one session.
 #[derive(Clone, Debug)]
@@ -137,7 +137,7 @@ pub(crate) struct Settings {
     changed: Vec<&'static str>,
     /// The values that SET LOCAL has overridden, which are restored when the transaction ends.
     saved_by_local: BTreeMap<String, Option<String>>,
-    effective: ParsedSettings,
+    parsed: ParsedSettings,
     pub(super) clock: ClockChange,
     identity: Identity,
 }
@@ -180,7 +180,7 @@ impl ParsedSettings {
             },
             has_request_id: !values["atoll.request_id"].is_empty(),
             reports_writes: values["atoll.report_writes"] == "on",
-            forwarding: Forwarding::named(&values["atoll.forwarding"]),
+            forwarding: Forwarding::from_setting(&values["atoll.forwarding"]),
             small_plans: values["atoll.small_plans"] == "on",
             cache_ttl: parse_duration(&values["atoll.cache_ttl"]),
         }
@@ -196,7 +196,7 @@ impl Settings {
         values.insert("synchronous_commit", if synchronous_commit { "on" } else { "off" }.into());
         Settings {
             defaults: values.clone(),
-            effective: ParsedSettings::of(&values),
+            parsed: ParsedSettings::of(&values),
             identity: Identity::of(&values["session_authorization"]),
             values,
             custom: BTreeMap::new(),
@@ -207,8 +207,8 @@ impl Settings {
     }
 
     fn canonical(name: &str) -> Result<SettingName> {
-        if let Some((known, _)) = BUILTIN_SETTINGS.iter().find(|(k, _)| k.eq_ignore_ascii_case(name)) {
-            return Ok(SettingName::Builtin(known));
+        if let Some((builtin_name, _)) = BUILTIN_SETTINGS.iter().find(|(k, _)| k.eq_ignore_ascii_case(name)) {
+            return Ok(SettingName::Builtin(builtin_name));
         }
         // The `atoll.` prefix is reserved, so that a misspelled name is reported.
         match name.split_once('.') {
@@ -235,7 +235,7 @@ impl Settings {
     /// Returns the name of a setting as SHOW displays it.
     pub(crate) fn display_name(name: &str) -> String {
         match Self::canonical(name) {
-            Ok(SettingName::Builtin(known)) => known.to_owned(),
+            Ok(SettingName::Builtin(builtin_name)) => builtin_name.to_owned(),
             Ok(SettingName::Custom(custom)) => custom,
             Err(_) => name.to_owned(),
         }
@@ -327,15 +327,15 @@ impl Settings {
             self.values.insert(name, value);
             if matches!(name, "TimeZone" | "DateStyle") {
                 // Stored values have already been validated.
-                let zone = Zone::setting(&self.values["TimeZone"]).unwrap_or_default();
-                self.identity.zone = zone.with_dates(self.dates());
+                let zone = Zone::parse_setting(&self.values["TimeZone"]).unwrap_or_default();
+                self.identity.zone = zone.with_dates(self.date_style());
             }
             self.changed.push(name);
-            self.effective = ParsedSettings::of(&self.values);
+            self.parsed = ParsedSettings::of(&self.values);
         }
     }
 
-    fn dates(&self) -> DateStyle {
+    fn date_style(&self) -> DateStyle {
         DateStyle::default().set(&self.values["DateStyle"]).unwrap_or_default()
     }
 
@@ -344,10 +344,10 @@ impl Settings {
             None => {
                 self.custom.remove(&name);
             }
-            Some(_) if self.custom.len() >= MAX_CUSTOM && !self.custom.contains_key(&name) => {
+            Some(_) if self.custom.len() >= MAX_CUSTOM_SETTINGS && !self.custom.contains_key(&name) => {
                 return Err(Error::new(
                     ErrorKind::ProgramLimit,
-                    format!("session cannot have more than {MAX_CUSTOM} custom settings"),
+                    format!("session cannot have more than {MAX_CUSTOM_SETTINGS} custom settings"),
                 ));
             }
             Some(value) => {
@@ -370,11 +370,11 @@ impl Settings {
     }
 
     pub(crate) fn request_id(&self) -> Option<&str> {
-        self.effective.has_request_id.then(|| self.values["atoll.request_id"].as_str())
+        self.parsed.has_request_id.then(|| self.values["atoll.request_id"].as_str())
     }
 
     pub(crate) fn reports_writes(&self) -> bool {
-        self.effective.reports_writes
+        self.parsed.reports_writes
     }
 
     fn validate(&self, name: &'static str, value: &str) -> Result<String> {
@@ -382,7 +382,8 @@ impl Settings {
             Error::new(ErrorKind::InvalidParameterValue, format!("invalid value for parameter \"{name}\": \"{value}\""))
         };
         let lower = value.to_ascii_lowercase();
-        let only = |allowed: &[&str]| allowed.contains(&lower.as_str()).then(|| value.to_owned()).ok_or_else(invalid);
+        let require_one_of =
+            |allowed: &[&str]| allowed.contains(&lower.as_str()).then(|| value.to_owned()).ok_or_else(invalid);
         match name {
             // As in PostgreSQL, only the letters and digits of an encoding name are significant.
             "client_encoding" => match lower.replace(|c: char| !c.is_ascii_alphanumeric(), "").as_str() {
@@ -391,19 +392,19 @@ impl Settings {
                 "sqlascii" => Ok("SQL_ASCII".into()),
                 _ => Err(invalid().hint("Only the UTF8 client encoding is supported.")),
             },
-            "TimeZone" => Zone::setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid()),
-            "DateStyle" => self.dates().set(value).map(|style| style.to_string()).ok_or_else(invalid),
-            "IntervalStyle" => only(&["postgres"]),
-            "bytea_output" => only(&["hex"]),
-            "standard_conforming_strings" => only(&["on", "true", "1", "yes"]).map(|_| "on".into()),
+            "TimeZone" => Zone::parse_setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid()),
+            "DateStyle" => self.date_style().set(value).map(|style| style.to_string()).ok_or_else(invalid),
+            "IntervalStyle" => require_one_of(&["postgres"]),
+            "bytea_output" => require_one_of(&["hex"]),
+            "standard_conforming_strings" => require_one_of(&["on", "true", "1", "yes"]).map(|_| "on".into()),
             "atoll.cache_ttl" if lower == "tables" => Ok(lower),
             "atoll.request_id" if value.len() > 255 => {
                 Err(invalid().detail("A request ID can be at most 255 bytes long."))
             }
             "atoll.report_writes" => Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into()),
-            "atoll.forwarding" => only(&["on", "notice", "off"]).map(|_| lower.clone()),
-            "atoll.small_plans" => only(&["on", "off"]).map(|_| lower.clone()),
-            "atoll.read_consistency" => only(&["site", "cluster", "follower"]).map(|_| lower.clone()),
+            "atoll.forwarding" => require_one_of(&["on", "notice", "off"]).map(|_| lower.clone()),
+            "atoll.small_plans" => require_one_of(&["on", "off"]).map(|_| lower.clone()),
+            "atoll.read_consistency" => require_one_of(&["site", "cluster", "follower"]).map(|_| lower.clone()),
             "default_transaction_isolation" | "transaction_isolation" => {
                 isolation(&lower).map(|_| lower.clone()).ok_or_else(invalid)
             }
@@ -497,47 +498,47 @@ impl Settings {
 
     /// Returns `lock_timeout`.
     pub(crate) fn lock_timeout(&self) -> Duration {
-        self.effective.lock_timeout
+        self.parsed.lock_timeout
     }
 
     /// Returns `statement_timeout`. Zero means no timeout.
     pub(crate) fn statement_timeout(&self) -> Duration {
-        self.effective.statement_timeout
+        self.parsed.statement_timeout
     }
 
     /// Returns the isolation level of new transactions.
     pub(crate) fn isolation(&self) -> Isolation {
-        self.effective.isolation
+        self.parsed.isolation
     }
 
     /// Returns true if new transactions are read-only.
     pub(crate) fn read_only(&self) -> bool {
-        self.effective.read_only
+        self.parsed.read_only
     }
 
     /// Returns the consistency of multi-site reads in new transactions.
     pub(crate) fn read_consistency(&self) -> ReadConsistency {
-        self.effective.read_consistency
+        self.parsed.read_consistency
     }
 
     /// Returns how statements that use other nodes' rows are handled.
     pub(super) fn forwarding(&self) -> Forwarding {
-        self.effective.forwarding
+        self.parsed.forwarding
     }
 
     /// Returns the session's result cache TTL. Zero disables the cache, and `None` defers to each table's setting.
     pub(crate) fn cache_ttl(&self) -> Option<Duration> {
-        self.effective.cache_ttl
+        self.parsed.cache_ttl
     }
 
     /// Returns true if queries that read few rows may use the fast path.
     pub(crate) fn small_plans(&self) -> bool {
-        self.effective.small_plans
+        self.parsed.small_plans
     }
 
     /// Returns true if commits wait until they are flushed to disk.
     pub(crate) fn synchronous_commit(&self) -> bool {
-        self.effective.synchronous_commit
+        self.parsed.synchronous_commit
     }
 }
 

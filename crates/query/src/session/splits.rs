@@ -34,11 +34,12 @@ impl SqlSession {
         privileges::check_administrator(&catalog, &self.identity().current_user, privilege_action)?;
         self.check_not_in_block(command.unwrap_or(tag))?;
         let splitter = self.engine.cluster.splitter();
-        let (root, reshape) = match statement {
-            Splitting::Split { fragment, table, at } => {
+        let (root, operation) = match statement {
+            Splitting::Split { fragment, table, at: split_point } => {
                 let (root, fragment) = root_fragment(&catalog, table.as_deref(), fragment)?;
-                let at = at.as_ref().map(|at| self.key_values(&catalog, root, at)).transpose()?;
-                (root, RepartitionOp::Split { fragment, at })
+                let split_point =
+                    split_point.as_ref().map(|split_point| self.key_values(&catalog, root, split_point)).transpose()?;
+                (root, RepartitionOp::Split { fragment, at: split_point })
             }
             Splitting::Merge { first, second, table } => {
                 let (root, lower) = root_fragment(&catalog, table.as_deref(), first)?;
@@ -69,33 +70,33 @@ impl SqlSession {
                 return Ok(Execution::Done { tag, rows: None });
             }
         };
-        splitter.reshape(&root.name, reshape).await?;
+        splitter.repartition(&root.name, operation).await?;
         Ok(Execution::Done { tag, rows: None })
     }
 
     /// Evaluates values for a table's fragmentation key. Extra values become NULL, and the catalog reports the wrong
     /// count.
-    fn key_values(&self, catalog: &Arc<Catalog>, table: &Table, given: &[Expr]) -> Result<Vec<Value>> {
+    fn key_values(&self, catalog: &Arc<Catalog>, table: &Table, exprs: &[Expr]) -> Result<Vec<Value>> {
         let (state, positions) = (self.state(catalog, false)?, table.fragmentation_positions());
         let value = |(n, expr): (usize, &Expr)| match positions.get(n) {
-            Some(at) => ddl::constant(&state, expr, &table.columns[*at].ty),
+            Some(position) => ddl::evaluate_constant(&state, expr, &table.columns[*position].ty),
             None => Ok(Value::Null),
         };
-        given.iter().enumerate().map(value).collect()
+        exprs.iter().enumerate().map(value).collect()
     }
 }
 
 /// Returns the root table of a fragment's colocation group, and the name of the corresponding root fragment.
 fn root_fragment<'a>(catalog: &'a Catalog, table: Option<&str>, fragment: &str) -> Result<(&'a Arc<Table>, String)> {
-    let (table, at) = catalog.fragment_named(table, fragment)?;
+    let (table, fragment_index) = catalog.fragment_named(table, fragment)?;
     let root = catalog.root_of(table);
-    Ok((root, root.fragments[at].name.clone()))
+    Ok((root, root.fragments[fragment_index].name.clone()))
 }
 
 /// Returns the root table for the named table, which must have the same fragmentation key as the root.
 fn root_by_key<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a Arc<Table>> {
-    let missing = || Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"));
-    let table = catalog.table(name).ok_or_else(missing)?;
+    let undefined_table = || Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"));
+    let table = catalog.table(name).ok_or_else(undefined_table)?;
     if matches!(table.fragmentation, Fragmentation::Derived { direct: false, .. }) {
         return Err(Error::unsupported(format!(
             "cannot salt a key of table \"{name}\" because its rows are placed with their parent rows"

@@ -68,15 +68,16 @@ impl StatementStats {
         filter_columns: impl FnOnce() -> Vec<FilterColumns>,
     ) -> Arc<StatementEntry> {
         let key = (user.into(), text);
-        let mut all = self.statements.lock();
-        if all.len() >= MAX_STATEMENTS && !all.contains_key(&key) {
+        let mut entries = self.statements.lock();
+        if entries.len() >= MAX_STATEMENTS && !entries.contains_key(&key) {
             // Evict the least recently run tenth of the entries.
-            let mut last: Vec<i64> = all.values().map(|entry| entry.stats.last()).collect();
-            last.sort_unstable();
-            let oldest = last[last.len() / 10];
-            all.retain(|_, entry| entry.stats.last() > oldest);
+            let mut last_run_times: Vec<i64> = entries.values().map(|entry| entry.stats.last()).collect();
+            last_run_times.sort_unstable();
+            let oldest = last_run_times[last_run_times.len() / 10];
+            entries.retain(|_, entry| entry.stats.last() > oldest);
         }
-        all.entry(key)
+        entries
+            .entry(key)
             .or_insert_with(|| {
                 Arc::new(StatementEntry { stats: CallStats::default(), filter_columns: filter_columns() })
             })
@@ -121,7 +122,7 @@ impl StatementStats {
         self.replica_counts.lock().get(&(fragment, site)).copied().unwrap_or_default()
     }
 
-    pub(super) fn count_request(&self, endpoint: RelationId, duration: Duration, failed: bool) {
+    pub(super) fn record_request(&self, endpoint: RelationId, duration: Duration, failed: bool) {
         if !self.is_disabled {
             self.endpoints
                 .lock()
@@ -132,66 +133,80 @@ impl StatementStats {
     }
 
     /// Records a statement's outcome. A streaming query is recorded when its stream is dropped.
-    pub(super) fn count(
+    pub(super) fn record_statement(
         self: &Arc<Self>,
         prepared: &Prepared,
         txn: Option<&Arc<dyn Transaction>>,
-        used: &ReplicaUsage,
-        began: Instant,
-        done: Result<Execution>,
+        replica_usage: &ReplicaUsage,
+        started_at: Instant,
+        result: Result<Execution>,
     ) -> Result<Execution> {
         let prepared = prepared.plan.downcast_ref::<Instance>().map_or(prepared, |instance| &*instance.of);
         let bound = prepared.plan.downcast_ref::<Bound>().filter(|_| !self.is_disabled);
-        let Some(bound) = bound.filter(|b| matches!(b.kind, Kind::Query | Kind::Keyed(_) | Kind::Change)) else {
-            return done;
+        let Some(bound) = bound.filter(|b| matches!(b.kind, Kind::Query | Kind::Keyed(_) | Kind::Dml)) else {
+            return result;
         };
-        let entry = bound.tally.lock().upgrade();
+        let entry = bound.stats_entry.lock().upgrade();
         let entry = entry.unwrap_or_else(|| {
             let entry =
                 self.entry_for(&bound.identity.current_user, normalized_text(&bound.statement, &prepared.sql), || {
                     bound.filter_columns()
                 });
-            *bound.tally.lock() = Arc::downgrade(&entry);
+            *bound.stats_entry.lock() = Arc::downgrade(&entry);
             entry
         });
-        let mut uses = txn.map(|txn| txn.take_replica_accesses()).unwrap_or_default();
-        let rows = match done {
+        let mut accesses = txn.map(|txn| txn.take_replica_accesses()).unwrap_or_default();
+        let rows = match result {
             Ok(Execution::Batches { columns, schema, stream, tag }) => {
                 let (stats, txn, call) = (self.clone(), txn.map(Arc::downgrade), Call::default());
-                let stream =
-                    CountingStream { stream, stats, entry, txn, began, call, uses, used: used.clone() }.boxed();
+                let stream = CountingStream {
+                    stream,
+                    stats,
+                    entry,
+                    txn,
+                    started_at,
+                    call,
+                    accesses,
+                    replica_usage: replica_usage.clone(),
+                }
+                .boxed();
                 return Ok(Execution::Batches { columns, schema, stream, tag });
             }
             Ok(Execution::Rows { ref rows, .. }) => rows.len() as u64,
             Ok(Execution::Done { rows, .. }) => rows.unwrap_or_default(),
             _ => 0,
         };
-        self.add(&entry, Call { duration: began.elapsed(), failed: done.is_err(), rows, ..Call::default() }, &mut uses);
-        *used.lock() = uses;
-        done
+        self.add(
+            &entry,
+            Call { duration: started_at.elapsed(), failed: result.is_err(), rows, ..Call::default() },
+            &mut accesses,
+        );
+        *replica_usage.lock() = accesses;
+        result
     }
 
     /// Records a statement that failed to parse or bind.
-    pub(super) fn count_rejected(&self) {
+    pub(super) fn record_rejected(&self) {
         if !self.is_disabled {
             self.history.current.add(Call { failed: true, ..Call::default() }, 0);
         }
     }
 
-    fn add(&self, entry: &StatementEntry, mut call: Call, uses: &mut Vec<ReplicaAccess>) {
-        uses.sort_unstable();
-        uses.dedup();
-        call.fragments = uses.chunk_by(|a, b| a.fragment == b.fragment).count() as u64;
-        uses.sort_unstable_by_key(|one| one.site);
-        call.sites = uses.chunk_by(|a, b| a.site == b.site).count() as u64;
+    fn add(&self, entry: &StatementEntry, mut call: Call, accesses: &mut Vec<ReplicaAccess>) {
+        accesses.sort_unstable();
+        accesses.dedup();
+        call.fragments = accesses.chunk_by(|a, b| a.fragment == b.fragment).count() as u64;
+        accesses.sort_unstable_by_key(|access| access.site);
+        call.sites = accesses.chunk_by(|a, b| a.site == b.site).count() as u64;
         let now = clock::now();
         entry.stats.add(call, now);
         // Queries that read only system views are left out of the history.
-        if call.failed || !uses.is_empty() {
+        if call.failed || !accesses.is_empty() {
             self.history.current.add(call, now);
             let mut replicas = self.replica_counts.lock();
-            uses.iter()
-                .for_each(|one| replicas.entry((one.fragment, one.site)).or_default()[usize::from(one.writes)] += 1);
+            accesses.iter().for_each(|access| {
+                replicas.entry((access.fragment, access.site)).or_default()[usize::from(access.writes)] += 1
+            });
         }
     }
 }
@@ -205,10 +220,10 @@ struct CountingStream {
     stats: Arc<StatementStats>,
     entry: Arc<StatementEntry>,
     txn: Option<Weak<dyn Transaction>>,
-    began: Instant,
+    started_at: Instant,
     call: Call,
-    uses: Vec<ReplicaAccess>,
-    used: ReplicaUsage,
+    accesses: Vec<ReplicaAccess>,
+    replica_usage: ReplicaUsage,
 }
 
 impl Stream for CountingStream {
@@ -228,11 +243,11 @@ impl Stream for CountingStream {
 impl Drop for CountingStream {
     fn drop(&mut self) {
         // Some scans may have started after the first rows were returned.
-        let mut uses =
+        let mut accesses =
             self.txn.as_ref().and_then(Weak::upgrade).map(|txn| txn.take_replica_accesses()).unwrap_or_default();
-        uses.append(&mut self.uses);
-        self.stats.add(&self.entry, Call { duration: self.began.elapsed(), ..self.call }, &mut uses);
-        *self.used.lock() = uses;
+        accesses.append(&mut self.accesses);
+        self.stats.add(&self.entry, Call { duration: self.started_at.elapsed(), ..self.call }, &mut accesses);
+        *self.replica_usage.lock() = accesses;
     }
 }
 
@@ -242,13 +257,13 @@ fn normalized_text(statement: &Statement, sql: &str) -> String {
     if sql.len() > MAX_TEXT_BYTES {
         // Such statements are usually bulk inserts, so the text before the first constant is enough.
         let is_number = |pair: &[u8]| pair[1].is_ascii_digit() && !pair[0].is_ascii_alphanumeric() && pair[0] != b'_';
-        let firsts = [
+        let constant_offsets = [
             sql.find(['\'', '$']),
             sql.to_ascii_lowercase().find("values"),
             sql.as_bytes().windows(2).position(is_number),
         ];
-        let end = firsts.into_iter().flatten().min().unwrap_or(sql.len());
-        let end = (0..=end.min(MAX_TEXT_BYTES)).rev().find(|at| sql.is_char_boundary(*at)).unwrap_or_default();
+        let end = constant_offsets.into_iter().flatten().min().unwrap_or(sql.len());
+        let end = (0..=end.min(MAX_TEXT_BYTES)).rev().find(|offset| sql.is_char_boundary(*offset)).unwrap_or_default();
         return format!("{}…", &sql[..end]);
     }
     let mut ast = ast.as_ref().clone();
@@ -274,19 +289,19 @@ mod tests {
 
     #[test]
     fn normalized_text_has_no_constants() {
-        let of = |sql: &str| {
+        let normalize = |sql: &str| {
             let parsed = parse::parse(sql).expect("the SQL should parse").pop();
             normalized_text(&parsed.expect("one statement").statement, sql)
         };
         assert_eq!(
-            of("SELECT a, 'secret' FROM t WHERE b = 5 AND c = $1 AND d > date '2026-01-01' LIMIT 3"),
+            normalize("SELECT a, 'secret' FROM t WHERE b = 5 AND c = $1 AND d > date '2026-01-01' LIMIT 3"),
             "SELECT a, $2 FROM t WHERE b = $3 AND c = $1 AND d > DATE $4 LIMIT $5"
         );
-        assert_eq!(of("INSERT INTO t VALUES (1, 'x', NULL)"), "INSERT INTO t VALUES ($1, $2, NULL)");
+        assert_eq!(normalize("INSERT INTO t VALUES (1, 'x', NULL)"), "INSERT INTO t VALUES ($1, $2, NULL)");
         let rows = vec!["(1, 'secret')"; 5000].join(", ");
-        assert_eq!(of(&format!("INSERT INTO t (a, b) VALUES {rows}")), "INSERT INTO t (a, b) …");
+        assert_eq!(normalize(&format!("INSERT INTO t (a, b) VALUES {rows}")), "INSERT INTO t (a, b) …");
         assert_eq!(
-            of(&format!("DELETE FROM t2 WHERE a = 4111{}", " ".repeat(MAX_TEXT_BYTES))),
+            normalize(&format!("DELETE FROM t2 WHERE a = 4111{}", " ".repeat(MAX_TEXT_BYTES))),
             "DELETE FROM t2 WHERE a =…"
         );
     }

@@ -24,7 +24,7 @@ struct OpenTransaction {
 
 struct Savepoint {
     name: String,
-    mark: u64,
+    id: u64,
     /// The settings when the savepoint was created.
     settings: Arc<Settings>,
 }
@@ -149,8 +149,8 @@ impl CurrentTransaction {
         if open.failed {
             return Err(failed());
         }
-        let mark = open.txn.savepoint();
-        open.savepoints.push(Savepoint { name, mark, settings });
+        let id = open.txn.savepoint();
+        open.savepoints.push(Savepoint { name, id, settings });
         Ok(())
     }
 
@@ -161,11 +161,11 @@ impl CurrentTransaction {
     /// `NoActiveTransaction`, `InvalidSavepoint`.
     pub(crate) fn rollback_to(&mut self, name: &str) -> Result<(usize, Arc<Settings>)> {
         let open = self.require_block("ROLLBACK TO SAVEPOINT")?;
-        let at = find(&open.savepoints, name)?;
-        open.txn.rollback_to(open.savepoints[at].mark);
-        open.savepoints.truncate(at + 1);
+        let index = find(&open.savepoints, name)?;
+        open.txn.rollback_to(open.savepoints[index].id);
+        open.savepoints.truncate(index + 1);
         open.failed = false;
-        Ok((at, open.savepoints[at].settings.clone()))
+        Ok((index, open.savepoints[index].settings.clone()))
     }
 
     /// Executes RELEASE SAVEPOINT.
@@ -177,8 +177,8 @@ impl CurrentTransaction {
         if open.failed {
             return Err(failed());
         }
-        let at = find(&open.savepoints, name)?;
-        open.savepoints.truncate(at);
+        let index = find(&open.savepoints, name)?;
+        open.savepoints.truncate(index);
         Ok(())
     }
 

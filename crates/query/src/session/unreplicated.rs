@@ -9,17 +9,20 @@ use atoll_ports::session::Notice;
 impl SqlSession {
     /// Adds the notice if `command`, which produced `catalog`, created a fragment whose rows exist on one node only.
     pub(super) fn notice_unreplicated(&mut self, catalog: &Catalog, command: &CatalogCommand) {
-        let (name, only) = match command {
+        let (name, fragment_name) = match command {
             CatalogCommand::CreateTable(new) => (&new.name, None),
             CatalogCommand::CreateFragment { table, fragment } => (table, Some(&fragment.name)),
             _ => return,
         };
         let Some(table) = catalog.table(name).filter(|_| name != BLOBS_TABLE) else { return };
-        let mut created = table.fragments.iter().filter(|fragment| only.is_none_or(|only| fragment.name == *only));
+        let mut created = table
+            .fragments
+            .iter()
+            .filter(|fragment| fragment_name.is_none_or(|fragment_name| fragment.name == *fragment_name));
         if !created.any(|fragment| is_unreplicated(catalog, fragment)) || self.engine.cluster.nodes().is_empty() {
             return;
         }
-        let message = match only {
+        let message = match fragment_name {
             Some(fragment) => format!("fragment \"{fragment}\" of table \"{name}\" is not replicated"),
             None => format!("table \"{name}\" is not replicated"),
         };

@@ -56,15 +56,15 @@ impl SqlSession {
             return self.create_table_as(&cx, create, query).await;
         }
         // Binding evaluates defaults such as `now()` to validate them, so they need access to the session.
-        let state = cx.engine.with_session_access(&cx.state, cx.access.clone());
+        let state = cx.engine.with_session_access(&cx.state, cx.session_view.clone());
         if let Statement::ImportSchema { schema, tables, site } = bound.statement.as_ref() {
             let catalog = txn.catalog();
             let site = catalog
                 .site(site)
                 .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("site \"{site}\" does not exist")))?;
-            let found = cx.cluster.sites().site_tables(site.id, schema).await?;
+            let external_tables = cx.cluster.sites().site_tables(site.id, schema).await?;
             let binder = ddl::Binder { catalog: &catalog, state: &state };
-            let definition = binder.import_schema(site, schema, tables, &found)?;
+            let definition = binder.import_schema(site, schema, tables, &external_tables)?;
             let tag = definition.tag;
             self.execute_ddl_steps(txn, bound, definition).await?;
             return Ok(Execution::Done { tag, rows: None });
@@ -87,10 +87,10 @@ impl SqlSession {
         definition: ddl::BoundDdl,
     ) -> Result<()> {
         let identity = self.identity().clone();
-        let checked = txn.catalog();
-        privileges::check_steps(&definition.steps, &checked, &identity)?;
+        let checked_catalog = txn.catalog();
+        privileges::check_steps(&definition.steps, &checked_catalog, &identity)?;
         // Some DDL statements have no catalog command, but must still be checked against the latest catalog.
-        self.recheck_privileges(&definition.steps, &checked, &identity)?;
+        self.recheck_privileges(&definition.steps, &checked_catalog, &identity)?;
         let commands: Vec<DdlStep> =
             definition.steps.iter().filter(|s| matches!(s, DdlStep::Apply(_))).cloned().collect();
         let mut first = true;
@@ -100,7 +100,7 @@ impl SqlSession {
                 DdlStep::Apply(command) => {
                     apply_as_owner(txn, command.clone(), &identity.current_user).await?;
                     if std::mem::take(&mut first) {
-                        self.recheck_privileges(&commands, &checked, &identity)?;
+                        self.recheck_privileges(&commands, &checked_catalog, &identity)?;
                     }
                     self.engine.external.prepare(&txn.catalog(), &command).await?;
                     // Check the tag, because ALTER TABLE also creates a table when it rewrites one.
@@ -131,12 +131,13 @@ impl SqlSession {
                     // RESTART gives the sequence a new ID. Carry its `currval` over, because a restart must not affect
                     // it.
                     let mut values = self.sequences.lock();
-                    let current = checked.sequence(&sequence).and_then(|old| values.by_sequence.get(&old.id).copied());
+                    let current =
+                        checked_catalog.sequence(&sequence).and_then(|old| values.by_sequence.get(&old.id).copied());
                     values.by_sequence.extend(current.map(|current| (id, current)));
                 }
             }
         }
-        for warning in txn.catalog().newly_disabled_endpoints(&checked) {
+        for warning in txn.catalog().newly_disabled_endpoints(&checked_catalog) {
             self.notice("WARNING", "01000", warning);
         }
         Ok(())
@@ -144,9 +145,13 @@ impl SqlSession {
 
     /// Rechecks privileges if the catalog has changed since `checked_catalog`. The first command acquires the catalog
     /// lock, and may have waited for other DDL that changed the privileges.
-    fn recheck_privileges(&self, steps: &[DdlStep], checked: &Arc<Catalog>, identity: &Identity) -> Result<()> {
-        let now = self.engine.cluster.catalog();
-        if now.version <= checked.version { Ok(()) } else { privileges::check_steps(steps, &now, identity) }
+    fn recheck_privileges(&self, steps: &[DdlStep], checked_catalog: &Arc<Catalog>, identity: &Identity) -> Result<()> {
+        let latest_catalog = self.engine.cluster.catalog();
+        if latest_catalog.version <= checked_catalog.version {
+            Ok(())
+        } else {
+            privileges::check_steps(steps, &latest_catalog, identity)
+        }
     }
 
     async fn create_table_as(
@@ -185,8 +190,8 @@ impl SqlSession {
         if create.no_data {
             return Ok(Execution::Done { tag, rows: None });
         }
-        let found = cx.query_rows(&query.to_string()).await?;
-        let rows = populate_table(cx, &create.name, found).await?;
+        let query_result = cx.query_rows(&query.to_string()).await?;
+        let rows = populate_table(cx, &create.name, query_result).await?;
         Ok(Execution::Done { tag: "SELECT", rows: Some(rows) })
     }
 
@@ -207,18 +212,18 @@ impl SqlSession {
         dml::params::substitute(&mut inner, &cx.param_types, &cx.params)?;
         let options = read::ExplainOptions::parse(*analyze, *verbose, format.as_ref(), options.as_deref())?;
         if !matches!(&inner, Ast::Query(query) if !dml::changes_rows(query)) {
-            return self.explain_change(&cx, inner, &options).await;
+            return self.explain_dml(&cx, inner, &options).await;
         }
         let inner = locking::without_locks(inner);
         let plan = context::plan(&cx.state, inner).await?;
-        let lines = cx.engine.explain(&cx.running_state(&cx.state, &plan), &plan, txn.clone(), &options).await?;
+        let lines = cx.engine.explain(&cx.execution_state(&cx.state, &plan), &plan, txn.clone(), &options).await?;
         Ok(text_rows("QUERY PLAN", lines, "EXPLAIN"))
     }
 }
 
 impl SqlSession {
     /// Explains a DML statement: its operation, and the query that finds or produces the rows.
-    async fn explain_change(
+    async fn explain_dml(
         &mut self,
         cx: &StatementContext,
         statement: Ast,
@@ -249,7 +254,7 @@ impl SqlSession {
                 let TableObject::TableName(name) = &insert.table else {
                     return Err(Error::unsupported("INSERT into something other than a table is not supported"));
                 };
-                let head = format!("Insert on {}", dml::target(&catalog, name)?.name);
+                let head = format!("Insert on {}", dml::target_table(&catalog, name)?.name);
                 match &insert.source {
                     Some(source) => match source.body.as_ref() {
                         SetExpr::Values(values) if with.is_none() => {
@@ -268,22 +273,22 @@ impl SqlSession {
                 }
             }
             other => {
-                let what = if matches!(other, Ast::Update(_)) { "Update" } else { "Delete" };
+                let operation = if matches!(other, Ast::Update(_)) { "Update" } else { "Delete" };
                 let (sql, table) = dml::target_query_sql(&catalog, other, with.as_ref())?.ok_or_else(|| {
                     Error::unsupported(format!(
                         "EXPLAIN {} is not supported",
                         first_words(&Statement::Sql(Box::new(other.clone())))
                     ))
                 })?;
-                (format!("{what} on {table}"), sql)
+                (format!("{operation} on {table}"), sql)
             }
         };
         let ast = locking::without_locks(crate::session::sql::parse_one(&query)?);
         // The generated query that selects the target rows references hidden columns. An INSERT's source query must not
         // see them.
-        let state = if matches!(statement, Ast::Insert(_)) { &cx.state } else { &cx.hidden };
+        let state = if matches!(statement, Ast::Insert(_)) { &cx.state } else { &cx.state_with_hidden_columns };
         let plan = context::plan(state, ast).await?;
-        let lines = cx.engine.explain(&cx.running_state(state, &plan), &plan, cx.txn.clone(), options).await?;
+        let lines = cx.engine.explain(&cx.execution_state(state, &plan), &plan, cx.txn.clone(), options).await?;
         let lines = std::iter::once(head).chain(lines.into_iter().map(|l| format!("  {l}"))).collect();
         Ok(text_rows("QUERY PLAN", lines, "EXPLAIN"))
     }
@@ -303,7 +308,7 @@ pub(super) async fn apply_as_owner(txn: &Arc<dyn Transaction>, command: CatalogC
             vec![definition.name()]
         }
         CatalogCommand::CreateConsumer { definition, .. } if txn.catalog().consumer(&definition.name).is_none() => {
-            vec![definition.waiting(), definition.rejected()]
+            vec![definition.queue_table_name(), definition.dead_letter_table_name()]
         }
         _ => vec![],
     };
@@ -334,8 +339,8 @@ async fn check_view(cx: &StatementContext, create: &CreateView) -> Result<()> {
     for (column, name) in columns.iter_mut().zip(&create.columns) {
         column.name = fold(&name.name);
     }
-    for (at, column) in columns.iter().enumerate() {
-        if columns[..at].iter().any(|c| c.name == column.name) {
+    for (position, column) in columns.iter().enumerate() {
+        if columns[..position].iter().any(|c| c.name == column.name) {
             return Err(Error::new(
                 ErrorKind::DuplicateColumn,
                 format!("column \"{}\" specified more than once", column.name),

@@ -45,34 +45,34 @@ impl SqlSession {
         privileges::check_administrator(catalog, &self.identity().current_user, "verify tables")?;
         for name in tables.unwrap_or_default() {
             if catalog.table(name).is_none() {
-                let known = catalog.names.contains_key(name);
-                let (kind, what) = match known {
+                let relation_exists = catalog.names.contains_key(name);
+                let (kind, problem) = match relation_exists {
                     true => (ErrorKind::WrongObjectType, "is not a table"),
                     false => (ErrorKind::UndefinedTable, "does not exist"),
                 };
-                return Err(Error::new(kind, format!("relation \"{name}\" {what}"))
+                return Err(Error::new(kind, format!("relation \"{name}\" {problem}"))
                     .hint("VERIFY accepts only tables, and checks all of their fragments."));
             }
         }
         let columns = columns();
         let types: Vec<SqlType> = columns.iter().map(|column| column.ty.clone()).collect();
         let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
-        let found = self.engine.cluster.maintenance().verify(tables.map(<[String]>::to_vec));
+        let events = self.engine.cluster.maintenance().verify(tables.map(<[String]>::to_vec));
         let has_blobs = tables.is_none_or(|tables| tables.iter().any(|table| table == BLOBS_TABLE));
-        let lost = has_blobs.then(|| blobs::find_missing(self.engine.clone()).map_ok(VerifyEvent::Finding));
-        let found = found.chain(stream::iter(lost).flatten()).ready_chunks(MAX_BATCH_ROWS);
+        let missing_blobs = has_blobs.then(|| blobs::find_missing(self.engine.clone()).map_ok(VerifyEvent::Finding));
+        let events = events.chain(stream::iter(missing_blobs).flatten()).ready_chunks(MAX_BATCH_ROWS);
         let batch_schema = schema.clone();
-        let stream = found.map(move |found| {
-            let rows: Vec<Row> = found.into_iter().map(|found| found.map(row)).collect::<Result<_>>()?;
+        let stream = events.map(move |events| {
+            let rows: Vec<Row> = events.into_iter().map(|events| events.map(row)).collect::<Result<_>>()?;
             rows::to_batch(&batch_schema, &types, &rows)
         });
         Ok(Execution::Batches { columns, schema, stream: self.make_cancellable(stream.boxed()), tag: "VERIFY" })
     }
 }
 
-fn row(verified: VerifyEvent) -> Row {
+fn row(event: VerifyEvent) -> Row {
     let text = |text: Option<String>| text.map_or(Value::Null, Value::Text);
-    match verified {
+    match event {
         VerifyEvent::Finding(Finding { table, fragment, site, kind, object, rows, detail }) => vec![
             text(table),
             text(fragment),
@@ -95,13 +95,13 @@ fn row(verified: VerifyEvent) -> Row {
 }
 
 fn describe_summary(summary: &Summary) -> String {
-    let counted = |n: u64, one: &str, many: &str| format!("{n} {}", if n == 1 { one } else { many });
+    let pluralize = |n: u64, singular: &str, plural: &str| format!("{n} {}", if n == 1 { singular } else { plural });
     format!(
         "{}, {} looked at, {} compared, {}",
-        counted(summary.fragments, "fragment", "fragments"),
-        counted(summary.replicas, "copy", "copies"),
-        counted(summary.compared, "row", "rows"),
-        counted(summary.findings, "finding", "findings")
+        pluralize(summary.fragments, "fragment", "fragments"),
+        pluralize(summary.replicas, "copy", "copies"),
+        pluralize(summary.compared, "row", "rows"),
+        pluralize(summary.findings, "finding", "findings")
     )
 }
 

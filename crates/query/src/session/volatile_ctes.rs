@@ -32,18 +32,18 @@ pub(crate) fn needs_materialization(state: &SessionState, catalog: &Catalog, ast
     struct Finder<'a> {
         state: &'a SessionState,
         catalog: &'a Catalog,
-        found: usize,
+        count: usize,
     }
     impl Visitor for Finder<'_> {
         type Break = ();
         fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
-            self.found += usize::from(!ctes_to_materialize(self.state, self.catalog, query).is_empty());
+            self.count += usize::from(!ctes_to_materialize(self.state, self.catalog, query).is_empty());
             ControlFlow::Continue(())
         }
     }
-    let mut finder = Finder { state, catalog, found: 0 };
+    let mut finder = Finder { state, catalog, count: 0 };
     let _ = syntax::visit(ast, &mut finder);
-    if finder.found == 0 {
+    if finder.count == 0 {
         return Ok(false);
     }
     let first = match ast {
@@ -51,7 +51,7 @@ pub(crate) fn needs_materialization(state: &SessionState, catalog: &Catalog, ast
         Ast::Insert(Insert { source, .. }) => source.as_ref(),
         _ => None,
     };
-    if finder.found > usize::from(first.is_some_and(|query| !ctes_to_materialize(state, catalog, query).is_empty())) {
+    if finder.count > usize::from(first.is_some_and(|query| !ctes_to_materialize(state, catalog, query).is_empty())) {
         return Err(Error::unsupported(
             "volatile WITH query that is referenced more than once is not supported in a subquery",
         )
@@ -66,15 +66,15 @@ pub(crate) fn needs_materialization(state: &SessionState, catalog: &Catalog, ast
 /// Returns errors from the queries, and `ProgramLimit` for more than [`MAX_ROWS`] rows or [`MAX_VALUE_BYTES`] bytes.
 pub(crate) async fn materialize_volatile_ctes(cx: &StatementContext, ast: &mut Ast) -> Result<()> {
     let (Ast::Query(query) | Ast::Insert(Insert { source: Some(query), .. })) = ast else { return Ok(()) };
-    for at in ctes_to_materialize(&cx.state, &cx.txn.catalog(), query) {
+    for cte_index in ctes_to_materialize(&cx.state, &cx.txn.catalog(), query) {
         let Some(with) = &mut query.with else { continue };
-        let name = fold(&with.cte_tables[at].alias.name);
-        let Ast::Query(mut all) = super::sql::parse_one(&format!("SELECT * FROM {}", dml::quote(&name)))? else {
+        let name = fold(&with.cte_tables[cte_index].alias.name);
+        let Ast::Query(mut select_all) = super::sql::parse_one(&format!("SELECT * FROM {}", dml::quote(&name)))? else {
             continue;
         };
-        all.with = Some(With { cte_tables: with.cte_tables[..=at].to_vec(), ..with.clone() });
-        let (columns, rows) = collect(cx, &name, all).await?;
-        *with.cte_tables[at].query = dml::with::returned_query(&columns, &rows)?;
+        select_all.with = Some(With { cte_tables: with.cte_tables[..=cte_index].to_vec(), ..with.clone() });
+        let (columns, rows) = collect(cx, &name, select_all).await?;
+        *with.cte_tables[cte_index].query = dml::with::returned_query(&columns, &rows)?;
     }
     Ok(())
 }
@@ -108,24 +108,24 @@ async fn collect(cx: &StatementContext, name: &str, query: Box<Query>) -> Result
 fn ctes_to_materialize(state: &SessionState, catalog: &Catalog, query: &Query) -> Vec<usize> {
     let Some(with) = &query.with else { return vec![] };
     let mut volatile: BTreeSet<String> = BTreeSet::new();
-    let mut found = vec![];
-    for (at, cte) in with.cte_tables.iter().enumerate() {
+    let mut cte_indexes = vec![];
+    for (cte_index, cte) in with.cte_tables.iter().enumerate() {
         let name = fold(&cte.alias.name);
         // A data-modifying WITH query already runs only once.
         if dml::dml_body(&cte.query).is_some() || !is_volatile(state, catalog, cte.query.as_ref(), &volatile, 0) {
             continue;
         }
-        let later = with.cte_tables[at + 1..]
+        let later_references = with.cte_tables[cte_index + 1..]
             .iter()
             .map(|cte: &Cte| count_references(cte.query.as_ref(), &name))
             .sum::<usize>();
-        if later + count_references(query.body.as_ref(), &name) > 1 {
-            found.push(at);
+        if later_references + count_references(query.body.as_ref(), &name) > 1 {
+            cte_indexes.push(cte_index);
         } else {
             volatile.insert(name);
         }
     }
-    found
+    cte_indexes
 }
 
 /// Counts the references to a name. A reference inside an expression counts twice, because it may run for each row.
@@ -146,7 +146,7 @@ fn count_references(tree: &impl Visit, name: &str) -> usize {
             ControlFlow::Continue(())
         }
         fn pre_visit_relation(&mut self, relation: &ObjectName) -> ControlFlow<()> {
-            if unqualified_name(relation).is_some_and(|one| fold(one) == self.name) {
+            if unqualified_name(relation).is_some_and(|identifier| fold(identifier) == self.name) {
                 self.count += if self.subquery_depth > 0 { 2 } else { 1 };
             }
             ControlFlow::Continue(())
@@ -164,7 +164,7 @@ fn has_query(expr: &Expr) -> bool {
 /// Returns the identifier of an unqualified name.
 fn unqualified_name(relation: &ObjectName) -> Option<&Ident> {
     match relation.0.as_slice() {
-        [one] => one.as_ident(),
+        [identifier] => identifier.as_ident(),
         _ => None,
     }
 }
@@ -180,17 +180,17 @@ fn is_volatile(
     volatile_ctes: &BTreeSet<String>,
     view_depth: usize,
 ) -> bool {
-    let calls = syntax::any_expression(tree, |e| {
+    let calls_volatile = syntax::any_expression(tree, |e| {
         let Expr::Function(function) = e else { return false };
         let name = function.name.0.last().and_then(|part| part.as_ident()).map(fold).unwrap_or_default();
         state.scalar_functions().get(&name).is_some_and(|f| f.signature().volatility == Volatility::Volatile)
     });
-    if calls {
+    if calls_volatile {
         return true;
     }
-    let mut read: Vec<String> = vec![];
-    syntax::relations(tree, |name| read.extend(name.0.last().and_then(|part| part.as_ident()).map(fold)));
-    read.iter().any(|name| {
+    let mut relation_names: Vec<String> = vec![];
+    syntax::relations(tree, |name| relation_names.extend(name.0.last().and_then(|part| part.as_ident()).map(fold)));
+    relation_names.iter().any(|name| {
         volatile_ctes.contains(name)
             || view_depth < MAX_VIEW_DEPTH
                 && catalog.view(name).is_some_and(|view| {

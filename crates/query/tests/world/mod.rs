@@ -15,10 +15,10 @@ use std::time::Duration;
 
 pub type TestResult<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-struct Factory(Arc<EmbeddedEngine>);
+struct TestEnvironment(Arc<EmbeddedEngine>);
 
-impl Environment for Factory {
-    fn open(&self, site: &Definition, _run: u32) -> Result<Arc<dyn Site>> {
+impl Environment for TestEnvironment {
+    fn open(&self, site: &Definition, _incarnation: u32) -> Result<Arc<dyn Site>> {
         atoll_adapters::site::open(&self.0, site)
     }
 }
@@ -34,7 +34,7 @@ impl TestServer {
         let dir = tempfile::tempdir()?;
         let store = Arc::new(Store::open(dir.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?);
         let embedded = EmbeddedEngine::new(store, ParticipantId(0), 16 << 20)?;
-        let node = Node::open(Box::new(Factory(embedded))).await?;
+        let node = Node::open(Box::new(TestEnvironment(embedded))).await?;
         let options = EngineOptions {
             statistics: true,
             lock_timeout: Duration::from_secs(10),
@@ -81,9 +81,9 @@ impl Client {
             Execution::Batches { columns, mut stream, .. } => {
                 let mut lines = vec![];
                 while let Some(batch) = stream.try_next().await? {
-                    for at in 0..batch.num_rows() {
+                    for row_index in 0..batch.num_rows() {
                         let cells = batch.columns().iter().zip(&columns);
-                        let row = cells.map(|(a, c)| Ok((atoll_ports::rows::value_at(a, at, &c.ty)?, &c.ty)));
+                        let row = cells.map(|(a, c)| Ok((atoll_ports::rows::value_at(a, row_index, &c.ty)?, &c.ty)));
                         lines.push(show(row.collect::<Result<Vec<_>>>()?));
                     }
                 }

@@ -32,19 +32,19 @@ impl ClusterEnvironment {
         ClusterEnvironment { links: Arc::new(links), remotes: Mutex::default() }
     }
 
-    fn remote(&self, node: NodeId, run: u32) -> Arc<RemoteNode> {
+    fn remote(&self, node: NodeId, incarnation: u32) -> Arc<RemoteNode> {
         self.remotes
             .lock()
             .entry(node)
-            .or_insert_with(|| self.connect_remote(node, Target::Sites(participant(node)), run))
+            .or_insert_with(|| self.connect_remote(node, Target::Sites(participant(node)), incarnation))
             .clone()
     }
 
     fn connect_remote(&self, node: NodeId, target: Target, incarnation: u32) -> Arc<RemoteNode> {
-        let TermLinks { terms: here, epoch, .. } = &*self.links;
-        let (consensus, caller) = (here.consensus.clone(), Caller { epoch: *epoch, incarnation });
+        let TermLinks { terms: manager, epoch, .. } = &*self.links;
+        let (consensus, caller) = (manager.consensus.clone(), Caller { epoch: *epoch, incarnation });
         let address = move || consensus.address(node);
-        let terms = here.clone();
+        let terms = manager.clone();
         // When all nodes are stopped together, some exit before their leave message is received.
         let has_left = move || {
             terms.is_shutting_down.load(Ordering::Relaxed)
@@ -52,26 +52,28 @@ impl ClusterEnvironment {
                 || terms.members.has_left(node)
         };
         RemoteNode::new(
-            here.transport.clone(),
+            manager.transport.clone(),
             address,
             has_left,
             target,
             caller,
             ProbeTiming::default(),
-            here.sites.incarnations(),
+            manager.sites.incarnations(),
         )
     }
 }
 
 impl Environment for ClusterEnvironment {
-    fn open(&self, site: &Definition, run: u32) -> Result<Arc<dyn Site>> {
-        let TermLinks { terms, epoch, lead, .. } = &*self.links;
+    fn open(&self, site: &Definition, incarnation: u32) -> Result<Arc<dyn Site>> {
+        let TermLinks { terms, epoch, coordinator, .. } = &*self.links;
         match (site.engine, site.node()) {
-            (SiteEngine::Embedded, Some(node)) if node != terms.me => Ok(self.remote(node, run).site(site.id)),
+            (SiteEngine::Embedded, Some(node)) if node != terms.me => Ok(self.remote(node, incarnation).site(site.id)),
             (SiteEngine::Embedded, _) => terms.engine.site_for_epoch(site.id, *epoch),
-            (SiteEngine::Quorum, _) => Ok(self.connect_remote(*lead, Target::Group(site.id), run).site(site.id)),
+            (SiteEngine::Quorum, _) => {
+                Ok(self.connect_remote(*coordinator, Target::Group(site.id), incarnation).site(site.id))
+            }
             _ => {
-                let owner = terms.consensus.cluster().map(|cluster| Owner::new(cluster, run));
+                let owner = terms.consensus.cluster().map(|cluster| Owner::new(cluster, incarnation));
                 atoll_adapters::site::open_database(site, owner)
             }
         }
@@ -111,11 +113,13 @@ impl TermManager {
             let view = views.iter().find(|view| view.node == member.node);
             NodeInfo {
                 node: member.node,
-                is_this: member.node == self.me,
+                is_local: member.node == self.me,
                 address: member.address,
                 state: view.map_or("unknown", |view| state_name(view.state)),
-                coordinates: register.filter(|now| now.holder.node == member.node).map(|now| now.epoch),
-                leads: member.is_leader,
+                coordinator_epoch: register
+                    .filter(|record| record.holder.node == member.node)
+                    .map(|record| record.epoch),
+                is_raft_leader: member.is_leader,
                 lag: member.lag,
                 round_trip: view.and_then(|view| view.round_trip),
                 uptime: view.map(|view| view.uptime).unwrap_or_default(),

@@ -41,15 +41,16 @@ impl SiteHost for GroupHost {
     }
 
     fn site(&self, id: SiteId, epoch: u64) -> Result<Arc<dyn Site>> {
-        let (now, node) = &*self.term.read();
-        let over = || Error::new(ErrorKind::CoordinatorChanged, "replica groups are now served by another node");
-        node.upgrade().filter(|_| *now == epoch).ok_or_else(over)?.group(id)
+        let (current_epoch, node) = &*self.term.read();
+        let term_ended = || Error::new(ErrorKind::CoordinatorChanged, "replica groups are now served by another node");
+        node.upgrade().filter(|_| *current_epoch == epoch).ok_or_else(term_ended)?.group(id)
     }
 
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
         let epoch = self.term.read().0;
-        let size =
-            |at: &Replica| self.site(at.site, epoch).map(|site| site.statistics(at.fragment)).unwrap_or_default();
-        self.workspace.execute_site_query(branch, &query, size).await
+        let replica_statistics = |replica: &Replica| {
+            self.site(replica.site, epoch).map(|site| site.statistics(replica.fragment)).unwrap_or_default()
+        };
+        self.workspace.execute_site_query(branch, &query, replica_statistics).await
     }
 }

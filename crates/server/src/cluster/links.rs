@@ -17,7 +17,7 @@ use super::term::TermManager;
 /// This node's connections to the other nodes in a term.
 pub struct TermLinks {
     pub(super) terms: Arc<TermManager>,
-    pub(super) lead: NodeId,
+    pub(super) coordinator: NodeId,
     pub(super) epoch: u64,
     /// The writer ID under which this node commits to the consensus state. It changes each time the node joins a term.
     pub(super) writer: u64,
@@ -37,7 +37,7 @@ impl Links for TermLinks {
     }
 
     fn coordinator_node(&self) -> NodeId {
-        self.lead
+        self.coordinator
     }
 
     fn epoch(&self) -> u64 {
@@ -54,7 +54,7 @@ impl Links for TermLinks {
         stream.map_err(RpcError::error)
     }
 
-    fn remaining_tenure(&self) -> Duration {
+    fn remaining_lease(&self) -> Duration {
         match self.terms.coordination.held_epoch() {
             Some(epoch) if epoch == self.epoch => self.terms.coordination.remaining_lease(),
             _ => Duration::ZERO,
@@ -62,7 +62,7 @@ impl Links for TermLinks {
     }
 
     fn remaining_grace(&self) -> Duration {
-        self.terms.coordination.grace()
+        self.terms.coordination.remaining_grace()
     }
 
     async fn wait_until_superseded(&self) {
@@ -75,14 +75,14 @@ impl Links for TermLinks {
             // The process is shutting down.
             std::future::pending::<()>().await;
         }
-        tokio::time::sleep(self.terms.coordination.grace()).await;
+        tokio::time::sleep(self.terms.coordination.remaining_grace()).await;
     }
 
     async fn wait_until_caught_up(&self) -> Result<()> {
         self.terms.consensus.wait_until_caught_up().await
     }
 
-    fn writer(&self) -> u64 {
+    fn writer_id(&self) -> u64 {
         self.writer
     }
 
@@ -94,17 +94,17 @@ impl Links for TermLinks {
         self.terms.consensus.fence(self.epoch, writer).await
     }
 
-    async fn admit_only(&self, runs: &[Incarnation], up_to: u32) -> Result<()> {
-        let runs = Incarnations::new(up_to, runs.iter().map(|who| who.run));
-        self.terms.group_sites.fence_incarnations(&runs, self.epoch).await?;
-        self.terms.sites.fence_incarnations(&runs, self.epoch).await
+    async fn admit_only(&self, incarnations: &[Incarnation], up_to: u32) -> Result<()> {
+        let incarnations = Incarnations::new(up_to, incarnations.iter().map(|incarnation| incarnation.number));
+        self.terms.group_sites.fence_incarnations(&incarnations, self.epoch).await?;
+        self.terms.sites.fence_incarnations(&incarnations, self.epoch).await
     }
 
-    async fn add(&self, address: &str) -> Result<()> {
+    async fn add_node(&self, address: &str) -> Result<()> {
         self.terms.add_spare_node(address).await
     }
 
-    async fn remove(&self, node: NodeId) -> Result<()> {
+    async fn remove_node(&self, node: NodeId) -> Result<()> {
         self.terms.consensus.remove(node).await
     }
 }

@@ -56,14 +56,14 @@ impl TermManager {
         // The checks below determine whether the wait timed out.
         tokio::select! {
             _ = tokio::time::timeout(MINORITY_MODE_DELAY, until_coordinator_or_removed(role, &mut is_removed)) => {}
-            () = self.report_missing_nodes(availability), if self.is_new() => {}
+            () = self.report_missing_nodes(availability), if self.has_never_joined() => {}
         }
         if *role.borrow() != Role::Vacant {
             return;
         }
         if *is_removed.borrow() {
             tracing::warn!("this node was removed from the cluster and no longer serves clients");
-            availability.send_modify(|now| *now = Err(removed()));
+            availability.send_modify(|published| *published = Err(removed()));
             // The node may be added again.
             tokio::select! {
                 _ = role.wait_for(|role| *role != Role::Vacant) => {}
@@ -75,8 +75,8 @@ impl TermManager {
             // When all nodes are stopped together, the last one should not enter minority mode just before it exits.
             return until_coordinator_or_removed(role, &mut is_removed).await;
         }
-        let island = match MinorityNode::begin(self).await {
-            Ok(island) => island,
+        let minority_node = match MinorityNode::begin(self).await {
+            Ok(minority_node) => minority_node,
             Err(error) => {
                 tracing::info!(%error, "could not enter minority mode");
                 return tokio::select! {
@@ -85,10 +85,10 @@ impl TermManager {
                 };
             }
         };
-        availability.send_modify(|now| *now = Ok(island.database.clone()));
+        availability.send_modify(|published| *published = Ok(minority_node.database.clone()));
         until_coordinator_or_removed(role, &mut is_removed).await;
-        availability.send_modify(|now| *now = Err(no_coordinator()));
-        island.end().await;
+        availability.send_modify(|published| *published = Err(no_coordinator()));
+        minority_node.end().await;
         tracing::info!("left minority mode");
     }
 }
@@ -106,7 +106,7 @@ struct MinorityNode {
     node: Arc<Node>,
     database: Arc<dyn Database>,
     epoch: u64,
-    closed: ClosedSitesGuard,
+    closed_sites: ClosedSitesGuard,
 }
 
 impl MinorityNode {
@@ -115,40 +115,41 @@ impl MinorityNode {
     /// # Errors
     /// Fails if this node cannot rule out that other nodes have changed its data or the catalog.
     async fn begin(terms: &Arc<TermManager>) -> Result<MinorityNode> {
-        let unknown = |why| Error::new(ErrorKind::CannotConnectNow, why);
-        let last = terms.sessions.lock().as_ref().map(|(current, _)| current.node());
-        let last = last.ok_or_else(|| unknown("this node has not joined a term since it started"))?;
-        let state = last.minority_state().ok_or_else(|| unknown("the catalog may have changed without this node"))?;
+        let cannot_enter = |reason| Error::new(ErrorKind::CannotConnectNow, reason);
+        let last_node = terms.sessions.lock().as_ref().map(|(current, _)| current.node());
+        let last_node = last_node.ok_or_else(|| cannot_enter("this node has not joined a term since it started"))?;
+        let state =
+            last_node.minority_state().ok_or_else(|| cannot_enter("the catalog may have changed without this node"))?;
         let epoch = state.epoch();
-        let check = |used: Option<Instant>| match (state.since(), used) {
-            (Some(since), Some(used)) if used > since => {
-                Err(unknown("other nodes have used this node's sites since it left the term"))
+        let check = |last_used: Option<Instant>| match (state.lease_expiry(), last_used) {
+            (Some(since), Some(last_used)) if last_used > since => {
+                Err(cannot_enter("other nodes have used this node's sites since it left the term"))
             }
             _ => Ok(()),
         };
         // Also check before closing the sites, to avoid aborting other nodes' transactions needlessly.
         check(terms.sites.last_used())?;
-        let closed = ClosedSitesGuard { terms: terms.clone(), is_over: Arc::default() };
+        let closed_sites = ClosedSitesGuard { terms: terms.clone(), has_ended: Arc::default() };
         check(terms.sites.close(epoch).await?)?;
-        let unsettled = terms.engine.store().in_doubt_fragments().into_iter().map(FragmentId).collect();
-        let state = state.withhold_fragments(unsettled);
+        let in_doubt = terms.engine.store().in_doubt_fragments().into_iter().map(FragmentId).collect();
+        let state = state.withhold_fragments(in_doubt);
         tracing::warn!(
             fragments = state.served_fragments(),
             "no majority is reachable; serving only the data that is stored solely on this node"
         );
-        let links = SingleNodeLinks { terms: terms.clone(), epoch, is_over: closed.is_over.clone() };
+        let links = SingleNodeLinks { terms: terms.clone(), epoch, has_ended: closed_sites.has_ended.clone() };
         let node = Node::open(Box::new(MinorityEnvironment { links: Arc::new(links), state })).await?;
         let database = terms.database(&node);
-        Ok(MinorityNode { node, database, epoch, closed })
+        Ok(MinorityNode { node, database, epoch, closed_sites })
     }
 
     /// Aborts running work, and reopens the sites to other nodes.
     async fn end(self) {
-        self.closed.is_over.store(true, Ordering::Relaxed);
+        self.closed_sites.has_ended.store(true, Ordering::Relaxed);
         self.node.abandon();
         tokio::time::sleep(LEASE_DURATION).await;
         // Admitting an epoch is serialized with commits, so this waits for the commits that were already accepted.
-        if let Err(error) = self.closed.terms.engine.admit(self.epoch).await {
+        if let Err(error) = self.closed_sites.terms.engine.admit(self.epoch).await {
             tracing::debug!(%error, "could not wait for pending commits when leaving minority mode");
         }
     }
@@ -157,12 +158,12 @@ impl MinorityNode {
 /// A guard that keeps this node's sites closed to other nodes until it is dropped.
 struct ClosedSitesGuard {
     terms: Arc<TermManager>,
-    is_over: Arc<AtomicBool>,
+    has_ended: Arc<AtomicBool>,
 }
 
 impl Drop for ClosedSitesGuard {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.has_ended.store(true, Ordering::Relaxed);
         self.terms.sites.open();
     }
 }
@@ -174,7 +175,7 @@ struct MinorityEnvironment {
 }
 
 impl Environment for MinorityEnvironment {
-    fn open(&self, site: &Definition, _run: u32) -> Result<Arc<dyn Site>> {
+    fn open(&self, site: &Definition, _incarnation: u32) -> Result<Arc<dyn Site>> {
         let SingleNodeLinks { terms, epoch, .. } = &*self.links;
         match (site.engine, site.node()) {
             (SiteEngine::Embedded, Some(node)) if node == terms.me => terms.engine.site_for_epoch(site.id, *epoch),
@@ -207,7 +208,7 @@ impl Environment for MinorityEnvironment {
 struct SingleNodeLinks {
     terms: Arc<TermManager>,
     epoch: u64,
-    is_over: Arc<AtomicBool>,
+    has_ended: Arc<AtomicBool>,
 }
 
 fn no_majority_error() -> Error {
@@ -236,8 +237,8 @@ impl Links for SingleNodeLinks {
         Err(no_majority_error())
     }
 
-    fn remaining_tenure(&self) -> Duration {
-        if self.is_over.load(Ordering::Relaxed) { Duration::ZERO } else { LEASE_DURATION }
+    fn remaining_lease(&self) -> Duration {
+        if self.has_ended.load(Ordering::Relaxed) { Duration::ZERO } else { LEASE_DURATION }
     }
 
     fn remaining_grace(&self) -> Duration {
@@ -252,7 +253,7 @@ impl Links for SingleNodeLinks {
         Ok(())
     }
 
-    fn writer(&self) -> u64 {
+    fn writer_id(&self) -> u64 {
         0
     }
 
@@ -268,11 +269,11 @@ impl Links for SingleNodeLinks {
         Ok(())
     }
 
-    async fn add(&self, _: &str) -> Result<()> {
+    async fn add_node(&self, _: &str) -> Result<()> {
         Err(no_majority_error())
     }
 
-    async fn remove(&self, _: NodeId) -> Result<()> {
+    async fn remove_node(&self, _: NodeId) -> Result<()> {
         Err(no_majority_error())
     }
 }

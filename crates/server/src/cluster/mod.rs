@@ -7,12 +7,12 @@
 //! from it.
 
 mod current;
-mod entry;
 mod environment;
 mod groups;
+mod joining;
 mod links;
+mod majority_errors;
 mod minority;
-mod missing;
 mod process;
 mod recovery;
 mod services;
@@ -39,7 +39,7 @@ use atoll_node::membership;
 use atoll_peers::bootstrap::Bootstrap;
 use atoll_peers::consensus::StoredState;
 use atoll_peers::coordinator::Policy;
-use atoll_peers::marks::Marks;
+use atoll_peers::marks::HighWaterMarks;
 use atoll_ports::query::SiteQuery;
 use atoll_ports::session::BatchStream;
 use atoll_ports::site::{Branch, ParticipantId, Replica, Site};
@@ -64,12 +64,12 @@ fn participant(node: NodeId) -> ParticipantId {
 }
 
 /// A running node.
-pub struct Member {
-    listening: GrpcServer,
+pub struct RunningNode {
+    grpc_server: GrpcServer,
     process: Arc<ThisNode>,
-    running: JoinHandle<()>,
+    startup_task: JoinHandle<()>,
     /// Receives the outcome of the startup. `None` once it has been received.
-    started: Option<oneshot::Receiver<Result<()>>>,
+    startup_result: Option<oneshot::Receiver<Result<()>>>,
     /// True if the stored catalog had a role with a password when the node started.
     had_password: bool,
     /// The thread that serves requests from other nodes. Dropped last.
@@ -80,30 +80,35 @@ pub struct Member {
 type AvailabilityWatch = watch::Receiver<Availability>;
 
 /// Starts a node. Opens its client listeners as soon as the node has started or can report what it is waiting for.
-pub async fn start(config: &ServeConfig, me: NodeId, store: Arc<Store>) -> Result<(Member, FrontHandle), StartError> {
+pub async fn start(
+    config: &ServeConfig,
+    me: NodeId,
+    store: Arc<Store>,
+) -> Result<(RunningNode, FrontHandle), StartError> {
     let initial_password = wiring::initial_password(config)?;
     let event_loop = EventLoop::start("atoll-nodes")?;
-    let (mut member, availability) = begin(config, me, store, Arc::new(Tcp), Some(event_loop)).await?;
+    let (mut member, availability) =
+        start_without_listeners(config, me, store, Arc::new(Tcp), Some(event_loop)).await?;
     tokio::select! {
         biased;
         started = member.until_started() => started?,
         () = wait_for_unavailable_reason(availability.clone()) => {}
     }
     // Check for a password before the node has rejoined, so that remote clients are admitted even if it cannot rejoin.
-    let is_guarded = match member.process.terms.get() {
+    let has_initial_password = match member.process.terms.get() {
         Some(terms) => has_password(|key| terms.consensus.value(key)),
         // Health probes must reach a waiting node. No client can log in until the password is set.
         None => member.had_password || initial_password.is_some(),
     };
     let password_pending = password::set_in_background(availability.clone(), initial_password);
-    let front = FrontConfig { has_password: is_guarded, password_pending, ..wiring::front(config)? };
+    let front = FrontConfig { has_password: has_initial_password, password_pending, ..wiring::front(config)? };
     let front = atoll_front::serve(front, availability, member.process.clone()).await?;
     Ok((member, front))
 }
 
 /// Waits until the node has a reason to reject clients immediately, or has failed.
 async fn wait_for_unavailable_reason(mut availability: AvailabilityWatch) {
-    let _ = availability.wait_for(|now| matches!(now, Err(Unavailable::Indefinite(_)))).await;
+    let _ = availability.wait_for(|state| matches!(state, Err(Unavailable::Indefinite(_)))).await;
 }
 
 /// Rejects an unspecified advertised address, such as `0.0.0.0:7433`, if the node is about to join a cluster. Otherwise
@@ -129,30 +134,30 @@ fn has_password(value: impl FnOnce(&[u8]) -> Option<Vec<u8>>) -> bool {
 
 /// Starts a node without its client listeners, and returns once it listens for other nodes. `event_loop` is an optional
 /// dedicated thread that serves their requests.
-async fn begin(
+async fn start_without_listeners(
     config: &ServeConfig,
     me: NodeId,
     store: Arc<Store>,
     sockets: Arc<dyn Sockets>,
     event_loop: Option<EventLoop>,
-) -> Result<(Member, AvailabilityWatch), StartError> {
+) -> Result<(RunningNode, AvailabilityWatch), StartError> {
     let address = config.cluster.advertised();
     let listen_address =
-        config.cluster.addr.resolve().map_err(|why| Error::new(ErrorKind::InvalidParameterValue, why))?;
+        config.cluster.addr.resolve().map_err(|reason| Error::new(ErrorKind::InvalidParameterValue, reason))?;
     let tls = wiring::peer_tls(config)?;
     let engine = EmbeddedEngine::new(store.clone(), participant(me), MemorySizes::of(config).columns.0)?;
     let options = grpc::Options {
         tls,
         sockets,
         event_loop: event_loop.as_ref().map(|event_loop| event_loop.handle().clone()),
-        compresses: config.cluster.compress,
+        compress: config.cluster.compress,
         ..grpc::Options::new(me, address.clone())
     };
     let direct = Arc::new(GrpcTransport::new(options.clone()));
-    let detours = Detours::around(direct.clone());
+    let detours = Detours::new(direct.clone());
     let transport: Arc<dyn Transport> = Arc::new(detours.clone());
     let stored = StoredState::read(&store).await?;
-    let marks = Marks::open(me, &store, &stored, transport.clone(), config.join.clone())?;
+    let marks = HighWaterMarks::open(me, &store, &stored, transport.clone(), config.join.clone())?;
     let services = Services::new();
     let process = Arc::new(ThisNode { me, marks: marks.clone(), terms: OnceLock::new() });
     let (this_node, needs_password) = (Arc::downgrade(&process), config.password_file.is_some());
@@ -160,13 +165,15 @@ async fn begin(
     let bootstrap =
         Bootstrap::new(me, address.clone(), config.join.clone(), transport.clone(), marks.clone(), is_ready);
     let handlers = services.handlers(&marks).with(Service::Bootstrap, bootstrap.clone());
-    let severing = options.disconnect_signal.clone();
-    let relay = detours.handler(handlers.clone(), move |node| severing.disconnect(node));
-    let listening = grpc::listen(listen_address, handlers.with(Service::Detours, relay), options).await?;
+    let disconnect_signal = options.disconnect_signal.clone();
+    let relay = detours.handler(handlers.clone(), move |node| disconnect_signal.disconnect(node));
+    let grpc_server = grpc::listen(listen_address, handlers.with(Service::Detours, relay), options).await?;
     check_advertised(config, stored.cluster().is_some())?;
-    let known = marks.clone();
-    listening.reject_requests_for(move |to| known.roster().addresses.iter().any(|(node, at)| *node != me && at == to));
-    let set_listener = listening.cluster_setter();
+    let marks_handle = marks.clone();
+    grpc_server.reject_requests_for(move |to| {
+        marks_handle.roster().addresses.iter().any(|(node, node_address)| *node != me && node_address == to)
+    });
+    let set_listener = grpc_server.cluster_setter();
     let set_cluster = Box::new(move |cluster| {
         direct.set_cluster(cluster);
         set_listener(cluster);
@@ -191,9 +198,16 @@ async fn begin(
         started_at: tokio::time::Instant::now(),
     };
     let (started, outcome) = oneshot::channel();
-    let running = tokio::spawn(startup.run(stored, started));
+    let startup_task = tokio::spawn(startup.run(stored, started));
     Ok((
-        Member { listening, process, running, started: Some(outcome), had_password, _event_loop: event_loop },
+        RunningNode {
+            grpc_server,
+            process,
+            startup_task,
+            startup_result: Some(outcome),
+            had_password,
+            _event_loop: event_loop,
+        },
         availability_watch,
     ))
 }
@@ -206,18 +220,18 @@ fn policy(election: Election) -> Policy {
     }
 }
 
-impl Member {
-    /// True until [`Member::until_started`] has returned.
+impl RunningNode {
+    /// True until [`RunningNode::until_started`] has returned.
     pub fn is_waiting(&self) -> bool {
-        self.started.is_some()
+        self.startup_result.is_some()
     }
 
     /// Waits until the node is a member of a cluster, or must wait for other members to check its store. The call is
     /// safe to cancel. After an error, the process must exit.
     pub async fn until_started(&mut self) -> Result<()> {
-        let Some(started) = &mut self.started else { return Ok(()) };
+        let Some(started) = &mut self.startup_result else { return Ok(()) };
         let outcome = started.await;
-        self.started = None;
+        self.startup_result = None;
         outcome.map_err(|_| Error::internal("node startup task panicked"))?
     }
 
@@ -236,7 +250,7 @@ impl Member {
         if let Some(terms) = terms {
             terms.leave().await;
         }
-        self.running.abort();
+        self.startup_task.abort();
         if let Some(terms) = terms {
             terms.abandon();
             terms.members.leave().await;
@@ -246,7 +260,7 @@ impl Member {
             terms.consensus.close().await;
         }
         self.process.marks.stop().await;
-        self.listening.shutdown().await;
+        self.grpc_server.shutdown().await;
     }
 }
 
@@ -267,8 +281,9 @@ impl SiteHost for EmbeddedSiteHost {
     }
 
     async fn query(&self, branch: &Arc<dyn Branch>, query: SiteQuery) -> Result<BatchStream> {
-        let size =
-            |at: &Replica| self.engine.site(at.site).map(|site| site.statistics(at.fragment)).unwrap_or_default();
-        self.workspace.execute_site_query(branch, &query, size).await
+        let replica_statistics = |replica: &Replica| {
+            self.engine.site(replica.site).map(|site| site.statistics(replica.fragment)).unwrap_or_default()
+        };
+        self.workspace.execute_site_query(branch, &query, replica_statistics).await
     }
 }

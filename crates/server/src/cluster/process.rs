@@ -7,11 +7,11 @@ use atoll_front::{Candidate, Election, NodeMetrics, Process, TableMetrics};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result, Timestamp};
 use atoll_peers::coordinator::{Policy, Role};
-use atoll_peers::marks::Marks;
+use atoll_peers::marks::HighWaterMarks;
 use atoll_ports::cluster::{Cluster as _, NodeInfo};
 use atoll_ports::group::{GroupElection, GroupInfo};
 
-use super::Member;
+use super::RunningNode;
 use super::current::CurrentNode;
 use super::term::{self, TermManager};
 use crate::gauges::{self, TransactionCounter};
@@ -20,15 +20,15 @@ use crate::wiring;
 /// The process-wide state of this cluster node.
 pub struct ThisNode {
     pub me: NodeId,
-    pub marks: Arc<Marks>,
+    pub marks: Arc<HighWaterMarks>,
     /// Set once the node has validated its store and become a cluster member.
     pub terms: OnceLock<Arc<TermManager>>,
 }
 
 impl ThisNode {
     fn terms(&self) -> Result<&TermManager> {
-        let waiting = || Error::new(ErrorKind::SiteUnavailable, "this node has not joined its cluster yet");
-        self.terms.get().map(|terms| &**terms).ok_or_else(waiting)
+        let not_joined = || Error::new(ErrorKind::SiteUnavailable, "this node has not joined its cluster yet");
+        self.terms.get().map(|terms| &**terms).ok_or_else(not_joined)
     }
 
     /// Returns the handle to the current `Node`, which exists once the first term has been joined.
@@ -50,11 +50,11 @@ impl ThisNode {
         }
         let info = |(node, address)| NodeInfo {
             node,
-            is_this: node == self.me,
+            is_local: node == self.me,
             address,
             state: if node == self.me || self.marks.is_in_contact(node) { NodeInfo::ALIVE } else { "unknown" },
-            coordinates: None,
-            leads: false,
+            coordinator_epoch: None,
+            is_raft_leader: false,
             lag: None,
             round_trip: None,
             uptime: Duration::ZERO,
@@ -64,7 +64,7 @@ impl ThisNode {
     }
 }
 
-impl Member {
+impl RunningNode {
     /// Returns a function that counts this node's open transactions in the current term.
     pub fn transaction_counter(&self) -> TransactionCounter {
         let process = Arc::downgrade(&self.process);
@@ -83,8 +83,8 @@ impl Process for ThisNode {
                 "node": info.node,
                 "address": info.address,
                 "state": info.state,
-                "coordinates": info.coordinates.is_some(),
-                "leads": info.leads,
+                "coordinates": info.coordinator_epoch.is_some(),
+                "leads": info.is_raft_leader,
                 "lag": info.lag,
                 "round_trip_us": info.round_trip.map(|time| time.as_micros() as u64),
                 "uptime_s": info.uptime.as_secs(),
@@ -108,8 +108,8 @@ impl Process for ThisNode {
     fn nodes(&self) -> Vec<NodeMetrics> {
         let views = self.terms.get().map(|terms| terms.members.views()).unwrap_or_default();
         let metrics = |info: NodeInfo| {
-            let reported = views.iter().find(|view| view.node == info.node).map(|view| view.told).unwrap_or_default();
-            NodeMetrics::new(info, reported.load, reported.apply)
+            let reported = views.iter().find(|view| view.node == info.node).map(|view| view.stats).unwrap_or_default();
+            NodeMetrics::new(info, reported.load, reported.apply_time)
         };
         self.members().into_iter().map(metrics).collect()
     }
@@ -120,9 +120,9 @@ impl Process for ThisNode {
 
     async fn elect(&self, policy: Option<&str>) -> Result<Election> {
         let terms = self.terms()?;
-        let unknown = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
+        let invalid_policy = |error| Error::new(ErrorKind::InvalidParameterValue, format!("{error}"));
         let policy = match policy {
-            Some(name) => name.parse::<Policy>().map_err(unknown)?,
+            Some(name) => name.parse::<Policy>().map_err(invalid_policy)?,
             None => super::policy(terms.config.cluster.election),
         };
         let nomination = terms.coordination.elect(policy).await?;

@@ -12,7 +12,7 @@ use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_model::{ClusterId, NodeId, Result};
 use atoll_node::{Node, membership};
 use atoll_peers::consensus::Consensus;
-use atoll_peers::marks::{Marks, Phase};
+use atoll_peers::marks::{HighWaterMarks, Phase};
 use atoll_peers::membership::IncarnationRecord;
 
 use super::term::TermManager;
@@ -20,8 +20,8 @@ use super::term::TermManager;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Begins a new incarnation of a node that has become a cluster member, and takes its sites offline if they are stale.
-pub(super) async fn begin_run(
-    marks: &Marks,
+pub(super) async fn begin_incarnation(
+    marks: &HighWaterMarks,
     engine: &Arc<EmbeddedEngine>,
     consensus: &Consensus,
     cluster: ClusterId,
@@ -40,12 +40,12 @@ pub(super) async fn begin_run(
             engine.mark_leaderless_replicas_stale().await?;
         }
     }
-    let run = marks.begin_incarnation(cluster, consensus.applied_index()).await?;
+    let incarnation = marks.begin_incarnation(cluster, consensus.applied_index()).await?;
     if is_new {
         marks.mark_rebuilt().await?;
     }
     engine.set_offline(marks.phase() == Phase::Rebuilding);
-    Ok(run)
+    Ok(incarnation)
 }
 
 /// Takes this node's stale replicas out of service, if the node is being rebuilt, and then brings its sites online.
@@ -57,9 +57,9 @@ pub(super) async fn finish(terms: &TermManager, node: &Arc<Node>) {
         node.report_lost_node(terms.me).await?;
         terms.marks.mark_rebuilt().await
     };
-    let mut logged = None;
+    let mut logged_kind = None;
     while let Err(error) = attempt().await {
-        if logged.replace(error.kind()) != Some(error.kind()) {
+        if logged_kind.replace(error.kind()) != Some(error.kind()) {
             tracing::warn!(%error, "could not take the stale replicas of this node out of service; retrying");
         }
         tokio::time::sleep(RETRY_DELAY).await;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};
-use atoll_peers::marks::Marks;
+use atoll_peers::marks::HighWaterMarks;
 use atoll_ports::transport::{RpcHandler, RpcHandlers, RpcStream, Service};
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -39,10 +39,10 @@ impl Services {
     }
 
     /// Returns the RPC handlers for the listener.
-    pub(super) fn handlers(&self, marks: &Arc<Marks>) -> RpcHandlers {
-        let guarded = |slot: &Arc<Slot>| Arc::new(Guarded { marks: marks.clone(), slot: slot.clone() });
+    pub(super) fn handlers(&self, marks: &Arc<HighWaterMarks>) -> RpcHandlers {
+        let guarded = |slot: &Arc<Slot>| Arc::new(GuardedSlot { marks: marks.clone(), slot: slot.clone() });
         RpcHandlers::default()
-            .with(Service::Marks, marks.clone())
+            .with(Service::HighWaterMarks, marks.clone())
             // Heartbeats are not guarded. They discover routes around a network partition, which the exchange of
             // high-water marks needs.
             .with(Service::Membership, self.membership.clone())
@@ -82,18 +82,18 @@ impl RpcHandler for Slot {
         self.get()?.handle_call(from, request).await
     }
 
-    async fn handle_stream(&self, from: NodeId, opening: Bytes, conversation: RpcStream) -> Result<()> {
-        self.get()?.handle_stream(from, opening, conversation).await
+    async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
+        self.get()?.handle_stream(from, opening, stream).await
     }
 }
 
-/// A slot that only serves the peers that [`Marks::admit`] accepts.
-struct Guarded {
-    marks: Arc<Marks>,
+/// A slot that only serves the peers that [`HighWaterMarks::admit`] accepts.
+struct GuardedSlot {
+    marks: Arc<HighWaterMarks>,
     slot: Arc<Slot>,
 }
 
-impl Guarded {
+impl GuardedSlot {
     async fn handler_for(&self, from: NodeId) -> Result<Arc<dyn RpcHandler>> {
         let handler = self.slot.get()?;
         self.marks.admit(from).await.map_err(|error| Error::new(self.slot.kind, error.message().to_owned()))?;
@@ -102,12 +102,12 @@ impl Guarded {
 }
 
 #[dyn_async]
-impl RpcHandler for Guarded {
+impl RpcHandler for GuardedSlot {
     async fn handle_call(&self, from: NodeId, request: Bytes) -> Result<Bytes> {
         self.handler_for(from).await?.handle_call(from, request).await
     }
 
-    async fn handle_stream(&self, from: NodeId, opening: Bytes, conversation: RpcStream) -> Result<()> {
-        self.handler_for(from).await?.handle_stream(from, opening, conversation).await
+    async fn handle_stream(&self, from: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
+        self.handler_for(from).await?.handle_stream(from, opening, stream).await
     }
 }

@@ -2,7 +2,7 @@
 //! successive coordinator. This ends when the node is stopped, or when the high-water marks show that a store's history
 //! has diverged.
 //!
-//! Invariant: Raft starts only after [`Marks`] has confirmed that the store is not stale, or has erased its consensus
+//! Invariant: Raft starts only after [`HighWaterMarks`] has confirmed that the store is not stale, or has erased its consensus
 //! state.
 
 use std::sync::atomic::AtomicBool;
@@ -16,18 +16,18 @@ use atoll_node::{Peers, Replicator};
 use atoll_peers::bootstrap::Bootstrap;
 use atoll_peers::consensus::{self, Consensus, StoredState};
 use atoll_peers::coordinator::{self, Coordination};
-use atoll_peers::marks::{Marks, Phase, Verdict};
+use atoll_peers::marks::{HighWaterMarks, Phase, StoreStatus};
 use atoll_peers::membership::{self, Identity, Members};
 use atoll_peers::timestamps::{self, ClusterTimestamps};
 use atoll_ports::transport::Transport;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::entry::Entry;
+use super::joining::ClusterJoiner;
 use super::process::ThisNode;
 use super::services::Services;
 use super::term::TermManager;
-use super::{EmbeddedSiteHost, groups, missing, policy, recovery, waiting};
+use super::{EmbeddedSiteHost, groups, majority_errors, policy, recovery, waiting};
 use crate::config::ServeConfig;
 use crate::wiring;
 
@@ -35,7 +35,7 @@ use crate::wiring;
 const FIRST_SITE: SiteId = SiteId(1);
 
 /// The sender for the outcome of the startup. `None` once the outcome has been sent.
-type Started = Option<oneshot::Sender<Result<()>>>;
+type StartupSender = Option<oneshot::Sender<Result<()>>>;
 
 /// The parts of a node that exist before it uses its store.
 pub(super) struct Startup {
@@ -45,7 +45,7 @@ pub(super) struct Startup {
     pub(super) engine: Arc<EmbeddedEngine>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) services: Services,
-    pub(super) marks: Arc<Marks>,
+    pub(super) marks: Arc<HighWaterMarks>,
     pub(super) bootstrap: Arc<Bootstrap>,
     pub(super) set_cluster: Box<dyn Fn(ClusterId) + Send + Sync>,
     pub(super) process: Arc<ThisNode>,
@@ -69,14 +69,14 @@ impl Startup {
             },
         };
         tracing::error!(detail = error.detail_text(), hint = error.hint_text(), "{}", error.message());
-        self.availability.send_modify(|now| *now = Err(Unavailable::Indefinite(error)));
+        self.availability.send_modify(|published| *published = Err(Unavailable::Indefinite(error)));
         report_started(&mut started);
         self.halt().await;
         std::future::pending().await
     }
 
-    async fn serve(&self, stored: StoredState, started: &mut Started) -> Result<()> {
-        let entry = Entry {
+    async fn serve(&self, stored: StoredState, started: &mut StartupSender) -> Result<()> {
+        let joiner = ClusterJoiner {
             config: &self.config,
             me: self.me,
             address: &self.address,
@@ -97,8 +97,8 @@ impl Startup {
         }
         self.marks.start().await;
         if !has_cluster {
-            entry.look_for_former_cluster(has_peers).await?;
-        } else if self.marks.phase() != Phase::Joining && self.verify(started).await == Verdict::Stale {
+            joiner.detect_former_cluster(has_peers).await?;
+        } else if self.marks.phase() != Phase::Joining && self.verify_store(started).await == StoreStatus::Stale {
             tracing::warn!("this node's data directory is older than the cluster's record of it; rejoining");
             self.marks.begin_rejoining(None).await?;
         }
@@ -106,12 +106,12 @@ impl Startup {
         let options = consensus::Options::new(self.me, self.address.clone());
         let consensus = Consensus::open(options, self.engine.store().clone(), self.transport.clone()).await?;
         self.consensus.get_or_init(|| consensus.clone());
-        self.marks.follow(&consensus);
+        self.marks.follow_membership(&consensus);
         self.services.consensus.set(consensus.clone());
-        let cluster = entry.enter(&consensus).await?;
+        let cluster = joiner.become_member(&consensus).await?;
         (self.set_cluster)(cluster);
 
-        let terms = self.assemble(cluster, consensus).await?;
+        let terms = self.start_components(cluster, consensus).await?;
         self.process.terms.get_or_init(|| terms.clone());
         report_started(started);
         terms.run(&self.availability).await;
@@ -120,15 +120,15 @@ impl Startup {
 
     /// Waits until the store is confirmed to be current or stale. While the check waits for other nodes to start, the
     /// error returned to clients names those nodes.
-    async fn verify(&self, started: &mut Started) -> Verdict {
+    async fn verify_store(&self, started: &mut StartupSender) -> StoreStatus {
         if let Some(verdict) = self.marks.verdict() {
             return verdict;
         }
         report_started(started);
-        let reason = || missing::store_unverified_error(self.me, &self.marks);
-        waiting::explain_while(
+        let reason = || majority_errors::store_unverified_error(self.me, &self.marks);
+        waiting::report_reason_while(
             &self.availability,
-            self.started_at + missing::DISCOVERY_DELAY,
+            self.started_at + majority_errors::DISCOVERY_DELAY,
             reason,
             self.marks.wait_for_verdict(),
         )
@@ -136,10 +136,10 @@ impl Startup {
     }
 
     /// Starts all components of a cluster member other than Raft.
-    async fn assemble(&self, cluster: ClusterId, consensus: Arc<Consensus>) -> Result<Arc<TermManager>> {
+    async fn start_components(&self, cluster: ClusterId, consensus: Arc<Consensus>) -> Result<Arc<TermManager>> {
         let Startup { config, me, engine, transport, services, marks, .. } = self;
         let store = engine.store();
-        let run = recovery::begin_run(marks, engine, &consensus, cluster, *me).await?;
+        let incarnation = recovery::begin_incarnation(marks, engine, &consensus, cluster, *me).await?;
 
         let workspace = wiring::workspace(config)?;
         let sites =
@@ -150,20 +150,24 @@ impl Startup {
         let groups = groups::GroupHost::new(workspace.clone());
         let group_sites = SiteServer::new(groups.clone());
         services.groups.set(group_sites.clone());
-        let known = consensus.clone();
-        let peers = Peers { me: *me, transport: transport.clone(), address: Box::new(move |node| known.address(node)) };
+        let address_source = consensus.clone();
+        let peers = Peers {
+            me: *me,
+            transport: transport.clone(),
+            address: Box::new(move |node| address_source.address(node)),
+        };
         let replicator = Replicator::new(engine.clone(), Some(peers));
         services.leaderless.set(replicator.clone());
 
-        let identity = Identity { cluster, node: *me, run, address: self.address.clone() };
+        let identity = Identity { cluster, node: *me, incarnation_record: incarnation, address: self.address.clone() };
         let seeds = consensus.members().into_iter().map(|member| member.address).chain(config.join.iter().cloned());
-        let times = membership::Options::new(config.cluster.heartbeat.0, config.cluster.timeout.0)
+        let membership_options = membership::Options::new(config.cluster.heartbeat.0, config.cluster.timeout.0)
             .map_err(|error| Error::new(ErrorKind::InvalidParameterValue, error.to_string()))?;
-        let members = Members::begin(times, transport.clone(), identity, seeds);
+        let members = Members::begin(membership_options, transport.clone(), identity, seeds);
         services.membership.set(members.clone());
-        members.measure(store)?;
+        members.start_measuring(store)?;
         let options = coordinator::Options { policy: policy(config.cluster.election), ..Default::default() };
-        let coordination = Coordination::begin(options, consensus.clone(), members.clone());
+        let coordination = Coordination::start(options, consensus.clone(), members.clone());
         let dependencies = timestamps::TimestampContext {
             store: store.clone(),
             transport: transport.clone(),
@@ -177,7 +181,7 @@ impl Startup {
         Ok(Arc::new(TermManager {
             config: config.clone(),
             me: *me,
-            run,
+            run: incarnation,
             engine: engine.clone(),
             replicator,
             workspace,
@@ -192,7 +196,7 @@ impl Startup {
             timestamps,
             sessions: parking_lot::Mutex::default(),
             services: services.clone(),
-            since: Instant::now(),
+            heartbeats_started_at: Instant::now(),
             is_shutting_down: AtomicBool::new(false),
         }))
     }
@@ -209,7 +213,7 @@ impl Startup {
     }
 }
 
-fn report_started(started: &mut Started) {
+fn report_started(started: &mut StartupSender) {
     if let Some(started) = started.take() {
         // The receiver is gone if the process is stopping.
         let _ = started.send(Ok(()));

@@ -22,7 +22,7 @@ use atoll_model::{CatalogCommand, Error, ErrorKind, NodeId, Result, Site as Defi
 use atoll_node::Node;
 use atoll_peers::consensus::Consensus;
 use atoll_peers::coordinator::{Coordination, Role};
-use atoll_peers::marks::Marks;
+use atoll_peers::marks::HighWaterMarks;
 use atoll_peers::membership::{IncarnationRecord, Members};
 use atoll_peers::timestamps::ClusterTimestamps;
 use atoll_ports::cluster::Cluster;
@@ -65,7 +65,7 @@ pub struct TermManager {
     pub(super) workspace: Workspace,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) consensus: Arc<Consensus>,
-    pub(super) marks: Arc<Marks>,
+    pub(super) marks: Arc<HighWaterMarks>,
     pub(super) members: Arc<Members>,
     pub(super) coordination: Arc<Coordination>,
     pub(super) timestamps: Arc<ClusterTimestamps>,
@@ -78,7 +78,7 @@ pub struct TermManager {
     pub(super) sessions: Mutex<Option<Sessions>>,
     pub(super) services: Services,
     /// The time at which this node started receiving heartbeats.
-    pub(super) since: Instant,
+    pub(super) heartbeats_started_at: Instant,
     /// True if the process is shutting down.
     pub(super) is_shutting_down: AtomicBool,
 }
@@ -107,7 +107,7 @@ impl TermManager {
         let mut role = self.coordination.role();
         loop {
             let current_role = *role.borrow_and_update();
-            availability.send_modify(|now| *now = Err(no_coordinator()));
+            availability.send_modify(|published| *published = Err(no_coordinator()));
             match current_role {
                 Role::Coordinator { epoch } => self.participate(epoch, self.me, &mut role, availability).await,
                 Role::Follower { node, epoch } => self.participate(epoch, node, &mut role, availability).await,
@@ -123,59 +123,59 @@ impl TermManager {
     async fn participate(
         self: &Arc<Self>,
         epoch: u64,
-        lead: NodeId,
+        coordinator: NodeId,
         role: &mut watch::Receiver<Role>,
         availability: &watch::Sender<Availability>,
     ) {
         let me = self.me;
         let is_over = |role: &Role| match *role {
-            Role::Coordinator { epoch: current } => current != epoch || lead != me,
-            Role::Follower { epoch: current, .. } => current != epoch || lead == me,
+            Role::Coordinator { epoch: current } => current != epoch || coordinator != me,
+            Role::Follower { epoch: current, .. } => current != epoch || coordinator == me,
             // A follower is notified of the end by the coordinator.
-            Role::Vacant => lead == me,
+            Role::Vacant => coordinator == me,
         };
         let watched = role.clone();
         let active = tokio::select! {
-            active = self.begin(epoch, lead) => active,
+            active = self.begin(epoch, coordinator) => active,
             _ = role.wait_for(is_over) => return,
             () = wait_until_no_coordinator(watched) => return,
-            () = self.report_missing_nodes(availability), if self.is_new() => return,
+            () = self.report_missing_nodes(availability), if self.has_never_joined() => return,
         };
         let serve = async {
             recovery::finish(self, &active.node).await;
-            tracing::info!(epoch, %lead, "joined the term; this node now runs transactions");
-            availability.send_modify(|now| *now = Ok(active.database.clone()));
+            tracing::info!(epoch, lead = %coordinator, "joined the term; this node now runs transactions");
+            availability.send_modify(|published| *published = Ok(active.database.clone()));
             std::future::pending().await
         };
         tokio::select! {
             () = serve => {}
             // An error means that the process is shutting down.
             _ = role.wait_for(is_over) => {}
-            () = active.node.wait_for_term_end() => if lead == me { self.coordination.report_interruption(epoch) },
+            () = active.node.wait_for_term_end() => if coordinator == me { self.coordination.report_interruption(epoch) },
         }
         tracing::info!(epoch, "left the term");
-        availability.send_modify(|now| *now = Err(no_coordinator()));
+        availability.send_modify(|published| *published = Err(no_coordinator()));
         self.services.transactions.clear();
         active.node.abandon();
-        if let Some(upkeep) = active.maintenance {
-            upkeep.abort();
+        if let Some(maintenance) = active.maintenance {
+            maintenance.abort();
         }
     }
 
     /// Returns true if this process has not joined any term yet, in which case it cannot enter minority mode.
-    pub(super) fn is_new(&self) -> bool {
+    pub(super) fn has_never_joined(&self) -> bool {
         self.sessions.lock().is_none()
     }
 
     /// Begins a term, retrying until it succeeds.
-    async fn begin(self: &Arc<Self>, epoch: u64, lead: NodeId) -> ActiveTerm {
+    async fn begin(self: &Arc<Self>, epoch: u64, coordinator: NodeId) -> ActiveTerm {
         let mut logged_kind = None;
         loop {
-            match self.open(epoch, lead).await {
+            match self.open(epoch, coordinator).await {
                 Ok(active) => return active,
                 Err(error) if logged_kind.as_ref() == Some(&error.kind()) => {}
                 Err(error) => {
-                    tracing::info!(epoch, %lead, %error, "could not join the term; retrying");
+                    tracing::info!(epoch, lead = %coordinator, %error, "could not join the term; retrying");
                     logged_kind = Some(error.kind());
                 }
             }
@@ -183,15 +183,16 @@ impl TermManager {
         }
     }
 
-    async fn open(self: &Arc<Self>, epoch: u64, lead: NodeId) -> Result<ActiveTerm> {
+    async fn open(self: &Arc<Self>, epoch: u64, coordinator: NodeId) -> Result<ActiveTerm> {
         self.consensus.wait_until_caught_up().await?;
         self.engine.admit(epoch).await?;
-        let links = TermLinks { terms: self.clone(), lead, epoch, writer: Consensus::generate_run_id() };
+        let links = TermLinks { terms: self.clone(), coordinator, epoch, writer: Consensus::generate_incarnation_id() };
         let node = Node::open(Box::new(ClusterEnvironment::new(links))).await?;
         self.groups.set_term(epoch, &node);
         self.services.transactions.set(node.clone());
         let database = self.database(&node);
-        let maintenance = (lead == self.me).then(|| tokio::spawn(upkeep(self.clone(), node.clone())));
+        let maintenance =
+            (coordinator == self.me).then(|| tokio::spawn(maintain_member_sites(self.clone(), node.clone())));
         Ok(ActiveTerm { node, database, maintenance })
     }
 }
@@ -240,22 +241,22 @@ struct ActiveTerm {
 
 /// The coordinator's maintenance task, which ensures that every member has an embedded site. A new member gets its site
 /// once it is seen to be alive.
-async fn upkeep(terms: Arc<TermManager>, node: Arc<Node>) {
+async fn maintain_member_sites(terms: Arc<TermManager>, node: Arc<Node>) {
     let (mut changes, mut views) = (terms.consensus.watch_members(), terms.members.changes());
     loop {
         views.mark_unchanged();
         let voters: Vec<NodeId> = changes.borrow_and_update().iter().filter(|m| m.voter).map(|m| m.node).collect();
-        let mut done = true;
+        let mut all_created = true;
         for member in voters.into_iter().filter(|member| terms.members.is_alive(*member)) {
             if let Err(error) = ensure_site(&node, member).await {
                 tracing::warn!(node = %member, %error, "could not create a site for a cluster member");
-                done = false;
+                all_created = false;
             }
         }
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = views.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY_DELAY), if !done => {}
+            () = tokio::time::sleep(RETRY_DELAY), if !all_created => {}
         }
     }
 }
@@ -281,15 +282,17 @@ impl TermManager {
     /// meantime.
     pub(super) async fn add_spare_node(&self, address: &str) -> Result<()> {
         let member = self.consensus.invite(address).await?;
-        let is_settled = || self.sessions.lock().as_ref().is_some_and(|(current, _)| has_site(&current.node(), member));
-        let settled = async {
-            while !is_settled() {
+        let site_exists =
+            || self.sessions.lock().as_ref().is_some_and(|(current, _)| has_site(&current.node(), member));
+        let site_created = async {
+            while !site_exists() {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         };
-        let late = || Error::new(ErrorKind::SiteUnavailable, format!("node {member} has joined but has no site yet"));
-        tokio::time::timeout(SITE_CREATION_TIMEOUT, settled)
-            .await
-            .map_err(|_| late().hint("The site is created once the coordinator receives a heartbeat from the node."))
+        let timeout_error =
+            || Error::new(ErrorKind::SiteUnavailable, format!("node {member} has joined but has no site yet"));
+        tokio::time::timeout(SITE_CREATION_TIMEOUT, site_created).await.map_err(|_| {
+            timeout_error().hint("The site is created once the coordinator receives a heartbeat from the node.")
+        })
     }
 }

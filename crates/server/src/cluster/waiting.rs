@@ -7,48 +7,48 @@ use std::time::Duration;
 
 use atoll_front::{Availability, Unavailable};
 use atoll_model::{Error, ErrorKind, NodeId};
-use atoll_peers::marks::Marks;
+use atoll_peers::marks::HighWaterMarks;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::missing::format_nodes;
+use super::majority_errors::format_nodes;
 use super::term::no_coordinator;
 
 /// The interval between updates of the reason.
-const EXPLAIN_INTERVAL: Duration = Duration::from_millis(200);
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Awaits `work`. Starting at the instant `from`, rejects clients with the current `reason`.
-pub(super) async fn explain_while<T>(
+pub(super) async fn report_reason_while<T>(
     availability: &watch::Sender<Availability>,
     from: Instant,
     reason: impl Fn() -> Error,
     work: impl Future<Output = T>,
 ) -> T {
-    let explain = async {
+    let report = async {
         let (mut next, mut logged) = (from, String::new());
         loop {
             sleep_until(next).await;
-            next = Instant::now() + EXPLAIN_INTERVAL;
+            next = Instant::now() + REPORT_INTERVAL;
             let reason = reason();
             if logged != reason.message() {
                 tracing::info!(detail = reason.detail_text(), hint = reason.hint_text(), "{}", reason.message());
                 logged = reason.message().to_owned();
             }
-            availability.send_modify(|now| *now = Err(Unavailable::Indefinite(reason)));
+            availability.send_modify(|published| *published = Err(Unavailable::Indefinite(reason)));
         }
     };
-    let done = tokio::select! {
+    let output = tokio::select! {
         biased;
-        done = work => done,
-        never = explain => never,
+        output = work => output,
+        never = report => never,
     };
-    availability.send_modify(|now| *now = Err(no_coordinator()));
-    done
+    availability.send_modify(|published| *published = Err(no_coordinator()));
+    output
 }
 
 /// Returns the reason for a node that has found no cluster through its join list.
-pub(super) fn for_cluster(me: NodeId, marks: &Marks) -> Error {
-    if marks.caller().is_some() {
+pub(super) fn for_cluster(me: NodeId, marks: &HighWaterMarks) -> Error {
+    if marks.contacting_cluster().is_some() {
         return for_admission(me, marks);
     }
     Error::new(ErrorKind::CannotConnectNow, "this node is waiting to join a cluster")
@@ -60,9 +60,12 @@ pub(super) fn for_cluster(me: NodeId, marks: &Marks) -> Error {
 }
 
 /// Returns the reason for a node that has found its cluster but is not a voter yet.
-pub(super) fn for_admission(me: NodeId, marks: &Marks) -> Error {
-    let voters =
-        marks.rejoining_cluster().or_else(|| marks.caller()).map(|former| former.roster.voters).unwrap_or_default();
+pub(super) fn for_admission(me: NodeId, marks: &HighWaterMarks) -> Error {
+    let voters = marks
+        .rejoining_cluster()
+        .or_else(|| marks.contacting_cluster())
+        .map(|former| former.roster.voters)
+        .unwrap_or_default();
     let others: Vec<NodeId> = voters.into_iter().filter(|node| *node != me).collect();
     Error::new(ErrorKind::CannotConnectNow, "this node is waiting for a majority of its cluster to admit it")
         .detail("A node with an empty or outdated data directory does not count towards that majority.")

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Default)]
 pub struct TimestampHistory {
     /// For each open request, the highest timestamp that had been issued when it started.
-    open: BTreeMap<u64, Timestamp>,
+    open_requests: BTreeMap<u64, Timestamp>,
     issued: BTreeSet<Timestamp>,
 }
 
@@ -20,7 +20,7 @@ pub struct TimestampHistory {
 pub enum Violation {
     /// A timestamp violates real-time order.
     #[error("request {request} got timestamp {timestamp}, but {earlier} was issued before it started")]
-    Order {
+    RealTimeOrder {
         /// The request.
         request: u64,
         /// The timestamp that it got.
@@ -48,7 +48,7 @@ impl TimestampHistory {
     /// Records the start of a request.
     pub fn record_request(&mut self, request: u64) {
         let highest = self.issued.last().copied().unwrap_or(Timestamp(0));
-        self.open.insert(request, highest);
+        self.open_requests.insert(request, highest);
     }
 
     /// Records the response to a request.
@@ -56,12 +56,14 @@ impl TimestampHistory {
     /// # Errors
     /// Fails if the response violates a guarantee.
     pub fn record_response(&mut self, request: u64, timestamp: Timestamp) -> Result<(), Violation> {
-        let Some(earlier) = self.open.remove(&request) else { return Err(Violation::UnknownRequest { request }) };
+        let Some(earlier) = self.open_requests.remove(&request) else {
+            return Err(Violation::UnknownRequest { request });
+        };
         if !self.issued.insert(timestamp) {
             return Err(Violation::Duplicate { request, timestamp });
         }
         if timestamp <= earlier {
-            return Err(Violation::Order { request, timestamp, earlier });
+            return Err(Violation::RealTimeOrder { request, timestamp, earlier });
         }
         Ok(())
     }
@@ -71,12 +73,12 @@ impl TimestampHistory {
     /// # Errors
     /// Fails if the request is not open.
     pub fn record_failure(&mut self, request: u64) -> Result<(), Violation> {
-        self.open.remove(&request).map(|_| ()).ok_or(Violation::UnknownRequest { request })
+        self.open_requests.remove(&request).map(|_| ()).ok_or(Violation::UnknownRequest { request })
     }
 
     /// Returns the requests that have no response yet.
-    pub fn open(&self) -> impl Iterator<Item = u64> {
-        self.open.keys().copied()
+    pub fn open_requests(&self) -> impl Iterator<Item = u64> {
+        self.open_requests.keys().copied()
     }
 
     /// Returns the number of issued timestamps.
@@ -107,8 +109,8 @@ mod tests {
         history.record_request(1);
         assert_eq!(history.record_response(1, Timestamp(9)), Ok(()));
         history.record_request(2);
-        let order = Violation::Order { request: 2, timestamp: Timestamp(8), earlier: Timestamp(9) };
-        assert_eq!(history.record_response(2, Timestamp(8)), Err(order));
+        let violation = Violation::RealTimeOrder { request: 2, timestamp: Timestamp(8), earlier: Timestamp(9) };
+        assert_eq!(history.record_response(2, Timestamp(8)), Err(violation));
     }
 
     #[test]
@@ -121,7 +123,7 @@ mod tests {
         let duplicate = Violation::Duplicate { request: 2, timestamp: Timestamp(9) };
         assert_eq!(history.record_response(2, Timestamp(9)), Err(duplicate));
         assert_eq!(history.record_response(1, Timestamp(10)), Err(Violation::UnknownRequest { request: 1 }));
-        assert_eq!(history.open().collect::<Vec<_>>(), [3]);
+        assert_eq!(history.open_requests().collect::<Vec<_>>(), [3]);
         assert_eq!(history.record_failure(3), Ok(()));
         assert_eq!(history.record_failure(3), Err(Violation::UnknownRequest { request: 3 }));
     }

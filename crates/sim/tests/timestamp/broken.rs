@@ -11,14 +11,14 @@ use std::num::NonZeroU16;
 use std::time::Duration;
 
 /// Maximum number of seeds until a bug must be detected.
-const SEEDS: u64 = 300;
+const MAX_SEEDS: u64 = 300;
 
 /// Runs seeds until one fails, and returns its error message.
 fn first_failure<P>() -> Option<String>
 where
     P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report>,
 {
-    (0..SEEDS).find_map(|seed| {
+    (0..MAX_SEEDS).find_map(|seed| {
         run::run_random::<P>(Run { seed, trace: Trace::Off }).err().map(|e| format!("seed {seed}: {e}"))
     })
 }
@@ -30,7 +30,7 @@ fn is_violation(error: Option<String>) -> bool {
 }
 
 /// Defines a process that wraps a [`Node`] and alters its startup or its effects.
-macro_rules! node_but {
+macro_rules! faulty_node {
     ($(#[$doc:meta])* $name:ident, start: $start:expr, effects: $effects:expr) => {
         $(#[$doc])*
         struct $name(Node);
@@ -63,18 +63,18 @@ macro_rules! node_but {
 type Effects = Vec<EffectOf<Node>>;
 
 /// Passes the effects through unchanged.
-fn untouched(_: &mut Node, _: Time, effects: Effects) -> Effects {
+fn pass_through(_: &mut Node, _: Time, effects: Effects) -> Effects {
     effects
 }
 
 /// Reports each sync as complete without executing it.
-fn unsynced(node: &mut Node, now: Time, effects: Effects) -> Effects {
+fn skip_syncs(node: &mut Node, now: Time, effects: Effects) -> Effects {
     let mut out = vec![];
     for effect in effects {
         match effect {
             Effect::Sync(number) => {
                 let effects = node.step(now, Event::Synced(number));
-                out.extend(unsynced(node, now, effects));
+                out.extend(skip_syncs(node, now, effects));
             }
             effect => out.push(effect),
         }
@@ -98,7 +98,7 @@ fn skip_sync_wait(node: &mut Node, now: Time, effects: Effects) -> Effects {
 }
 
 /// Rounds the clock in each reply down to a multiple of 3, so that consecutive requests can get the same values.
-fn repeating(_: &mut Node, _: Time, mut effects: Effects) -> Effects {
+fn round_replies_down(_: &mut Node, _: Time, mut effects: Effects) -> Effects {
     for effect in &mut effects {
         if let Effect::Send(_, Message::Reply(reply)) = effect {
             reply.clock -= reply.clock % 3;
@@ -111,44 +111,44 @@ fn start_with_empty_disk(boot: Boot<'_, Settings>) -> (Node, Effects) {
     Node::start(Boot { disk: &Disk::default(), ..boot })
 }
 
-fn first_run(boot: Boot<'_, Settings>) -> (Node, Effects) {
-    Node::start(Boot { run: Incarnation { run: 1, ..boot.run }, ..boot })
+fn start_with_first_incarnation(boot: Boot<'_, Settings>) -> (Node, Effects) {
+    Node::start(Boot { incarnation: Incarnation { number: 1, ..boot.incarnation }, ..boot })
 }
 
-node_but!(
+faulty_node!(
     /// A server that never syncs the upper bound of its reserved timestamps to disk.
-    Unsynced, start: Node::start, effects: unsynced
+    Unsynced, start: Node::start, effects: skip_syncs
 );
-node_but!(
+faulty_node!(
     /// A server that syncs the upper bound of its reserved timestamps, but does not wait for the sync before it
     /// replies.
     RepliesBeforeSync, start: Node::start, effects: skip_sync_wait
 );
-node_but!(
+faulty_node!(
     /// A server that loses the upper bound of its reserved timestamps in a crash.
-    LosesLimit, start: start_with_empty_disk, effects: untouched
+    LosesLimit, start: start_with_empty_disk, effects: pass_through
 );
-node_but!(
+faulty_node!(
     /// A client that reuses session IDs after a crash, so that delayed replies to old sessions are accepted as replies
     /// to new ones.
-    ReusesSessionIds, start: first_run, effects: untouched
+    ReusesSessionIds, start: start_with_first_incarnation, effects: pass_through
 );
-node_but!(
+faulty_node!(
     /// A server that issues the same values to several sessions.
-    Repeating, start: Node::start, effects: repeating
+    Repeating, start: Node::start, effects: round_replies_down
 );
-node_but!(
+faulty_node!(
     /// A correct implementation.
-    Sound, start: Node::start, effects: untouched
+    Sound, start: Node::start, effects: pass_through
 );
 
 /// A client that uses the largest of the first `REQUIRED_REPLIES` replies, without advancing the other servers' clocks.
 struct NoCatchUpClient<const REQUIRED_REPLIES: usize> {
     /// The wrapped node, which runs the server.
     node: Node,
-    run: Incarnation,
+    incarnation: Incarnation,
     settings: Settings,
-    begun: u64,
+    session_counter: u64,
     waiting: BTreeMap<u64, (WaiterId, BTreeMap<ServerId, u64>)>,
 }
 
@@ -159,9 +159,9 @@ impl<const REQUIRED_REPLIES: usize> Process for NoCatchUpClient<REQUIRED_REPLIES
     type Report = Report;
 
     fn start(boot: Boot<'_, Settings>) -> (Self, Vec<EffectOf<Self>>) {
-        let (run, settings) = (boot.run, *boot.settings);
+        let (incarnation, settings) = (boot.incarnation, *boot.settings);
         let (node, effects) = Node::start(boot);
-        (NoCatchUpClient { node, run, settings, begun: 0, waiting: BTreeMap::new() }, effects)
+        (NoCatchUpClient { node, incarnation, settings, session_counter: 0, waiting: BTreeMap::new() }, effects)
     }
 
     fn step(&mut self, now: Time, event: EventOf<Self>) -> Vec<EffectOf<Self>> {
@@ -179,9 +179,9 @@ impl<const REQUIRED_REPLIES: usize> Process for NoCatchUpClient<REQUIRED_REPLIES
 
 impl<const REQUIRED_REPLIES: usize> NoCatchUpClient<REQUIRED_REPLIES> {
     fn start_session(&mut self, waiter: WaiterId) -> Vec<EffectOf<Self>> {
-        self.begun += 1;
-        self.waiting.insert(self.begun, (waiter, BTreeMap::new()));
-        let session = SessionId { client: self.run, number: self.begun };
+        self.session_counter += 1;
+        self.waiting.insert(self.session_counter, (waiter, BTreeMap::new()));
+        let session = SessionId { client: self.incarnation, number: self.session_counter };
         let request = Message::Request(Request { session, above: 0, count: NonZeroU16::MIN });
         let sends = self.settings.servers.ids().map(|id| Effect::Send(NodeId(u16::from(id.0)), request));
         [Effect::Report(Report::Requested(waiter))].into_iter().chain(sends).collect()
@@ -189,7 +189,7 @@ impl<const REQUIRED_REPLIES: usize> NoCatchUpClient<REQUIRED_REPLIES> {
 
     fn on_reply(&mut self, reply: Reply) -> Option<EffectOf<Self>> {
         let number = reply.session.number;
-        let (waiter, replies) = self.waiting.get_mut(&number).filter(|_| reply.session.client == self.run)?;
+        let (waiter, replies) = self.waiting.get_mut(&number).filter(|_| reply.session.client == self.incarnation)?;
         replies.entry(reply.server).or_insert(reply.clock);
         if replies.len() < REQUIRED_REPLIES {
             return None;
@@ -202,18 +202,18 @@ impl<const REQUIRED_REPLIES: usize> NoCatchUpClient<REQUIRED_REPLIES> {
 }
 
 /// The number of extra values that each session reserves.
-const SPARE: u16 = 8;
+const SPARE_TIMESTAMPS: u16 = 8;
 
 /// A client whose sessions reserve spare timestamps, which is harmless. If `SHARES_WITH_LATE_WAITERS` is true, it gives
 /// them to requests that arrive mid-session, which is a bug.
-struct Sharing<const SHARES_WITH_LATE_WAITERS: bool> {
+struct SpareSharingClient<const SHARES_WITH_LATE_WAITERS: bool> {
     node: Node,
     servers: u64,
-    first: Option<WaiterId>,
-    joined: Vec<WaiterId>,
+    first_waiter: Option<WaiterId>,
+    late_waiters: Vec<WaiterId>,
 }
 
-impl<const SHARES_WITH_LATE_WAITERS: bool> Process for Sharing<SHARES_WITH_LATE_WAITERS> {
+impl<const SHARES_WITH_LATE_WAITERS: bool> Process for SpareSharingClient<SHARES_WITH_LATE_WAITERS> {
     type Settings = Settings;
     type Message = Message;
     type Command = RequestTimestamp;
@@ -222,24 +222,27 @@ impl<const SHARES_WITH_LATE_WAITERS: bool> Process for Sharing<SHARES_WITH_LATE_
     fn start(boot: Boot<'_, Settings>) -> (Self, Vec<EffectOf<Self>>) {
         let servers = boot.settings.servers.ids().count() as u64;
         let (node, effects) = Node::start(boot);
-        (Sharing { node, servers, first: None, joined: vec![] }, effects)
+        (SpareSharingClient { node, servers, first_waiter: None, late_waiters: vec![] }, effects)
     }
 
     fn step(&mut self, now: Time, event: EventOf<Self>) -> Vec<EffectOf<Self>> {
         if let Event::Command(RequestTimestamp(waiter)) = &event {
-            if SHARES_WITH_LATE_WAITERS && self.first.is_some() && self.joined.len() < usize::from(SPARE) {
-                self.joined.push(*waiter);
+            if SHARES_WITH_LATE_WAITERS
+                && self.first_waiter.is_some()
+                && self.late_waiters.len() < usize::from(SPARE_TIMESTAMPS)
+            {
+                self.late_waiters.push(*waiter);
                 return vec![Effect::Report(Report::Requested(*waiter))];
             }
-            self.first.get_or_insert(*waiter);
+            self.first_waiter.get_or_insert(*waiter);
         }
         let mut out = vec![];
         for mut effect in self.node.step(now, event) {
             if let Effect::Send(_, Message::Request(request)) = &mut effect {
-                request.count = request.count.saturating_add(SPARE);
+                request.count = request.count.saturating_add(SPARE_TIMESTAMPS);
             }
             let result = match &effect {
-                Effect::Report(Report::Completed(waiter, result)) if self.first == Some(*waiter) => {
+                Effect::Report(Report::Completed(waiter, result)) if self.first_waiter == Some(*waiter) => {
                     Some(result.clone())
                 }
                 _ => None,
@@ -255,13 +258,13 @@ impl<const SHARES_WITH_LATE_WAITERS: bool> Process for Sharing<SHARES_WITH_LATE_
     }
 }
 
-impl<const SHARES_WITH_LATE_WAITERS: bool> Sharing<SHARES_WITH_LATE_WAITERS> {
+impl<const SHARES_WITH_LATE_WAITERS: bool> SpareSharingClient<SHARES_WITH_LATE_WAITERS> {
     /// Gives the spare timestamps, which are just below the first waiter's, to the requests that arrived mid-session.
     fn share(&mut self, result: &Result<Timestamp>) -> Vec<EffectOf<Self>> {
-        self.first = None;
+        self.first_waiter = None;
         let below = |nth: u64| result.clone().map(|timestamp| Timestamp(timestamp.0 - nth * self.servers));
-        let joined = std::mem::take(&mut self.joined).into_iter().zip(1..);
-        joined.map(|(waiter, nth)| Effect::Report(Report::Completed(waiter, below(nth)))).collect()
+        let late_waiters = std::mem::take(&mut self.late_waiters).into_iter().zip(1..);
+        late_waiters.map(|(waiter, nth)| Effect::Report(Report::Completed(waiter, below(nth)))).collect()
     }
 }
 
@@ -269,13 +272,14 @@ impl<const SHARES_WITH_LATE_WAITERS: bool> Sharing<SHARES_WITH_LATE_WAITERS> {
 fn correct_service_passes_the_checks() {
     let error = (0..5).find_map(|seed| run::run_random::<Sound>(Run { seed, trace: Trace::Off }).err());
     assert_eq!(error, None);
-    let error = (0..5).find_map(|seed| run::run_random::<Sharing<false>>(Run { seed, trace: Trace::Off }).err());
+    let error =
+        (0..5).find_map(|seed| run::run_random::<SpareSharingClient<false>>(Run { seed, trace: Trace::Off }).err());
     assert_eq!(error, None, "extra values should be harmless");
 }
 
 #[test]
 fn detects_waiters_joining_a_running_session() {
-    assert!(is_violation(first_failure::<Sharing<true>>()));
+    assert!(is_violation(first_failure::<SpareSharingClient<true>>()));
 }
 
 #[test]
@@ -287,14 +291,15 @@ fn detects_server_that_never_syncs() {
 fn detects_server_that_replies_before_sync() {
     // Use a tiny lease and slow syncs, so that the new limit is needed immediately and becomes durable late.
     let schedule = FaultSchedule {
-        every: Duration::from_millis(20),
+        mean_interval: Duration::from_millis(20),
         min_duration: Duration::ZERO,
         max_duration: Duration::from_millis(20),
     };
-    let sync_slowest = Duration::from_millis(40);
-    let faults = Faults { crashes: Some(schedule), sync_fastest: sync_slowest, sync_slowest, ..Faults::none() };
-    let error = (0..SEEDS).find_map(|seed| {
-        let mut settings = run::settings(&mut Rng::new(seed ^ run::CONFIG_SEED_SALT));
+    let max_sync_duration = Duration::from_millis(40);
+    let faults =
+        Faults { crashes: Some(schedule), min_sync_duration: max_sync_duration, max_sync_duration, ..Faults::none() };
+    let error = (0..MAX_SEEDS).find_map(|seed| {
+        let mut settings = run::random_settings(&mut Rng::new(seed ^ run::CONFIG_SEED_SALT));
         settings.iter_mut().for_each(|settings| settings.server_options.lease = 2);
         run::run_with_faults::<RepliesBeforeSync>(Run { seed, trace: Trace::Off }, faults, settings).err()
     });

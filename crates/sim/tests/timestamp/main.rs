@@ -10,24 +10,24 @@ mod run;
 use atoll_model::NodeId;
 use atoll_protocol::timestamp::{ServerCount, server};
 use atoll_sim::timestamp::Node;
-use atoll_sim::{Campaign, Counts, Faults, NetworkConditions, Rng, Run, SimTime, Trace, explore};
-use run::{Service, settings};
+use atoll_sim::{Campaign, Faults, NetworkConditions, Rng, Run, SimTime, SimulationStats, Trace, explore};
+use run::{Service, random_settings};
 use std::time::Duration;
 
 /// Statistics of one or more runs.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Total {
+pub(crate) struct RunStats {
     /// A lower bound on the number of completed sessions.
     sessions: usize,
     timestamps: usize,
     failed: usize,
-    counts: Counts,
+    counts: SimulationStats,
     /// See [`Simulation::fingerprint`](atoll_sim::Simulation::fingerprint).
     fingerprint: Option<u64>,
 }
 
-impl std::ops::AddAssign for Total {
-    fn add_assign(&mut self, other: Total) {
+impl std::ops::AddAssign for RunStats {
+    fn add_assign(&mut self, other: RunStats) {
         self.sessions += other.sessions;
         self.timestamps += other.timestamps;
         self.failed += other.failed;
@@ -47,12 +47,12 @@ fn campaign(test: &'static str) -> Campaign<'static> {
 #[test]
 fn timestamps_are_unique_and_in_real_time_order_through_all_faults() -> Result<(), String> {
     let name = "timestamps_are_unique_and_in_real_time_order_through_all_faults";
-    let explored = explore(campaign(name), |total: &Total| total.sessions >= 100_000, run::run_random::<Node>)?;
-    let total = explored.total;
-    let Counts { lost, crashes, pauses, cuts, failed_syncs, .. } = total.counts;
-    let all = [lost, crashes, pauses, cuts, failed_syncs];
+    let exploration = explore(campaign(name), |total: &RunStats| total.sessions >= 100_000, run::run_random::<Node>)?;
+    let total = exploration.total;
+    let SimulationStats { lost, crashes, pauses, cuts, failed_syncs, .. } = total.counts;
+    let fault_counts = [lost, crashes, pauses, cuts, failed_syncs];
     // The test is meaningless if too few faults were injected.
-    assert!(explored.is_replay || all.iter().all(|count| *count >= 100), "{total:?}");
+    assert!(exploration.is_replay || fault_counts.iter().all(|count| *count >= 100), "{total:?}");
     Ok(())
 }
 
@@ -61,7 +61,7 @@ fn timestamps_are_unique_and_in_real_time_order_through_all_faults() -> Result<(
 fn works_with_one_and_five_servers() -> Result<(), String> {
     for (number, seed) in [1, 5].into_iter().flat_map(|number| (0..20).map(move |seed| (number, seed))) {
         let mut rng = Rng::new(seed ^ run::CONFIG_SEED_SALT);
-        let (faults, mut settings) = (Faults::random(&mut rng), settings(&mut rng));
+        let (faults, mut settings) = (Faults::random(&mut rng), random_settings(&mut rng));
         let servers = ServerCount::new(number).map_err(|e| e.to_string())?;
         settings.iter_mut().for_each(|settings| settings.servers = servers);
         run::run_with_faults::<Node>(Run { seed, trace: Trace::Off }, faults, settings)
@@ -75,7 +75,7 @@ fn works_with_one_and_five_servers() -> Result<(), String> {
 fn one_server_of_three_may_be_down() -> Result<(), String> {
     let run = |Run { seed, trace }: Run| {
         let mut rng = Rng::new(seed ^ run::CONFIG_SEED_SALT);
-        let mut settings = settings(&mut rng);
+        let mut settings = random_settings(&mut rng);
         // Use the default queue size. A server with room for only one reply drops concurrent requests, and a client
         // with a 50 ms timeout does not retry in time.
         settings
@@ -85,10 +85,10 @@ fn one_server_of_three_may_be_down() -> Result<(), String> {
         let (clients, mut down) = ([NodeId(3), NodeId(4)], NodeId(rng.below(3) as u16));
         for second in 0..20 {
             if second % 4 == 1 {
-                service.world.crash(down);
+                service.simulation.crash(down);
             }
             if second % 4 == 0 {
-                service.world.start(down);
+                service.simulation.start(down);
                 down = NodeId((down.0 + 1) % 3);
             }
             let before = clients.map(|client| service.issued_at(client));
@@ -102,10 +102,10 @@ fn one_server_of_three_may_be_down() -> Result<(), String> {
         }
         Ok(service.total())
     };
-    let explored = explore(campaign("one_server_of_three_may_be_down"), |_| true, run)?;
-    let total = explored.total;
+    let exploration = explore(campaign("one_server_of_three_may_be_down"), |_| true, run)?;
+    let total = exploration.total;
     // A request with a 50 ms timeout may fail if a server crashes while it waits.
-    assert!(explored.is_replay || total.failed * 1000 < total.timestamps, "{total:?}");
+    assert!(exploration.is_replay || total.failed * 1000 < total.timestamps, "{total:?}");
     assert!(total.counts.crashes > 0, "{total:?}");
     Ok(())
 }
@@ -113,11 +113,11 @@ fn one_server_of_three_may_be_down() -> Result<(), String> {
 /// Lost messages delay requests but never fail them, even if one server is down so that both others must respond.
 #[test]
 fn recovers_from_lost_messages() -> Result<(), String> {
-    let network = NetworkConditions { loss: 200, duplicates: 100, ..NetworkConditions::healthy() };
+    let network = NetworkConditions { loss_rate: 200, duplicate_rate: 100, ..NetworkConditions::healthy() };
     for seed in 0..10 {
         let settings = vec![run::default_settings(); usize::from(run::NODES)];
         let mut service = Service::<Node>::new(seed, Faults { network, ..Faults::none() }, settings, Trace::Off);
-        service.world.crash(NodeId(0));
+        service.simulation.crash(NodeId(0));
         service.request_until(SimTime(5_000_000))?;
         service.run_until(SimTime(10_000_000))?;
         let total = service.total();
@@ -130,15 +130,15 @@ fn recovers_from_lost_messages() -> Result<(), String> {
 #[test]
 fn a_timestamp_takes_one_round_trip() -> Result<(), String> {
     let network = NetworkConditions::healthy();
-    let round_trip = network.fastest + network.slowest;
+    let round_trip = network.min_delay + network.max_delay;
     let mut service =
         Service::<Node>::new(1, Faults::none(), vec![run::default_settings(); usize::from(run::NODES)], Trace::Off);
     service.request_until(SimTime(10_000_000))?;
-    let mut waits = service.latencies().to_vec();
-    waits.sort_unstable();
-    let (p50, p99) = (waits[waits.len() / 2], waits[waits.len() * 99 / 100]);
-    println!("{} timestamps, round trip {round_trip:?}: p50 {p50:?}, p99 {p99:?}", waits.len());
-    assert!(waits.len() > 1000);
+    let mut latencies = service.latencies().to_vec();
+    latencies.sort_unstable();
+    let (p50, p99) = (latencies[latencies.len() / 2], latencies[latencies.len() * 99 / 100]);
+    println!("{} timestamps, round trip {round_trip:?}: p50 {p50:?}, p99 {p99:?}", latencies.len());
+    assert!(latencies.len() > 1000);
     assert!(p50 <= round_trip.mul_f64(1.2), "p50 is {p50:?}");
     assert!(p50 > Duration::from_micros(450), "p50 of {p50:?} is less than the minimum network delay");
     Ok(())
@@ -148,12 +148,12 @@ fn a_timestamp_takes_one_round_trip() -> Result<(), String> {
 #[test]
 fn runs_are_deterministic() -> Result<(), String> {
     for seed in 0..5 {
-        let once = run::run_random::<Node>(Run { seed, trace: Trace::Hashed })?;
-        let again = run::run_random::<Node>(Run { seed, trace: Trace::Hashed })?;
-        assert!(once.fingerprint.is_some());
-        assert_eq!(format!("{once:?}"), format!("{again:?}"), "seed {seed}");
+        let first = run::run_random::<Node>(Run { seed, trace: Trace::Hashed })?;
+        let second = run::run_random::<Node>(Run { seed, trace: Trace::Hashed })?;
+        assert!(first.fingerprint.is_some());
+        assert_eq!(format!("{first:?}"), format!("{second:?}"), "seed {seed}");
         let other = run::run_random::<Node>(Run { seed: seed + 1, trace: Trace::Hashed })?;
-        assert_ne!(once.fingerprint, other.fingerprint, "seed {seed} and the next");
+        assert_ne!(first.fingerprint, other.fingerprint, "seed {seed} and the next");
     }
     Ok(())
 }

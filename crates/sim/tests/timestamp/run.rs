@@ -1,12 +1,12 @@
 //! A simulated timestamp service, with a client workload and a check of every response.
 
-use crate::Total;
+use crate::RunStats;
 use atoll_model::{NodeId, Timestamp};
 use atoll_protocol::Backoff;
 use atoll_protocol::timestamp::{ServerCount, ServerId, WaiterId, client, server};
 use atoll_sim::history::timestamps::TimestampHistory;
 use atoll_sim::timestamp::{Report, RequestTimestamp, Settings};
-use atoll_sim::{Faults, Observation, Process, Rng, Run, SimTime, Trace, World};
+use atoll_sim::{Faults, Observation, Process, Rng, Run, SimTime, Simulation, Trace};
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 use std::time::Duration;
@@ -19,11 +19,11 @@ const FAULTS_END: SimTime = SimTime(5_000_000);
 /// XORed with the seed, so that a run's configuration does not use the same random numbers as its simulation.
 pub(crate) const CONFIG_SEED_SALT: u64 = 0x5eed;
 /// The time allowed for recovery, which exceeds every pause, delay and timeout.
-const REST: Duration = Duration::from_secs(20);
+const RECOVERY_TIME: Duration = Duration::from_secs(20);
 
 /// A simulated cluster and the history of its timestamp requests.
 pub(crate) struct Service<P: Process> {
-    pub(crate) world: World<P>,
+    pub(crate) simulation: Simulation<P>,
     history: TimestampHistory,
     open: BTreeMap<u64, (NodeId, SimTime)>,
     request_count: u64,
@@ -41,7 +41,7 @@ impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report
             ..settings
         });
         Service {
-            world: World::new(seed, faults, settings.collect(), trace),
+            simulation: Simulation::new(seed, faults, settings.collect(), trace),
             history: TimestampHistory::default(),
             open: BTreeMap::new(),
             request_count: 0,
@@ -54,27 +54,27 @@ impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report
 
     /// Issues requests at random nodes until `end`, singly or in bursts.
     pub(crate) fn request_until(&mut self, end: SimTime) -> Result<(), String> {
-        while self.world.now() < end {
-            let pause = Duration::from_micros(self.world.rng().between(0, 5000));
-            self.run_until((self.world.now() + pause).min(end))?;
-            let node = NodeId(self.world.rng().below(NODES.into()) as u16);
-            let together = if self.world.rng().chance(100) { self.world.rng().between(2, 11) } else { 1 };
-            (0..together).for_each(|_| self.request_timestamp(node));
+        while self.simulation.now() < end {
+            let pause = Duration::from_micros(self.simulation.rng().between(0, 5000));
+            self.run_until((self.simulation.now() + pause).min(end))?;
+            let node = NodeId(self.simulation.rng().below(NODES.into()) as u16);
+            let burst_size = if self.simulation.rng().chance(100) { self.simulation.rng().between(2, 11) } else { 1 };
+            (0..burst_size).for_each(|_| self.request_timestamp(node));
         }
         Ok(())
     }
 
     pub(crate) fn request_timestamp(&mut self, node: NodeId) {
         self.request_count += 1;
-        self.world.command(node, RequestTimestamp(WaiterId(self.request_count)));
+        self.simulation.send_command(node, RequestTimestamp(WaiterId(self.request_count)));
     }
 
     /// Runs the simulation until `end` and checks every response.
     pub(crate) fn run_until(&mut self, end: SimTime) -> Result<(), String> {
-        while self.world.step(end) {
+        while self.simulation.step(end) {
             let before = self.history.issued();
-            while let Some(observation) = self.world.next_observation() {
-                self.observe(observation).map_err(|e| format!("at {}: {e}", self.world.now()))?;
+            while let Some(observation) = self.simulation.next_observation() {
+                self.observe(observation).map_err(|e| format!("at {}: {e}", self.simulation.now()))?;
             }
             // If any timestamp was issued in this step, at least one session completed.
             self.sessions += usize::from(self.history.issued() > before);
@@ -86,7 +86,7 @@ impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report
         match observation {
             Observation::Report(node, Report::Requested(WaiterId(request))) => {
                 self.history.record_request(request);
-                self.open.insert(request, (node, self.world.now()));
+                self.open.insert(request, (node, self.simulation.now()));
             }
             Observation::Report(node, Report::Completed(WaiterId(request), result)) => match result {
                 Ok(timestamp) => self.issued(node, request, timestamp)?,
@@ -97,8 +97,12 @@ impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report
                 }
             },
             Observation::Crashed(node) => {
-                let lost: Vec<u64> =
-                    self.open.iter().filter(|(_, (at, _))| *at == node).map(|(request, _)| *request).collect();
+                let lost: Vec<u64> = self
+                    .open
+                    .iter()
+                    .filter(|(_, (request_node, _))| *request_node == node)
+                    .map(|(request, _)| *request)
+                    .collect();
                 for request in lost {
                     self.open.remove(&request);
                     self.history.record_failure(request).map_err(|e| e.to_string())?;
@@ -112,15 +116,15 @@ impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report
     fn issued(&mut self, node: NodeId, request: u64, timestamp: Timestamp) -> Result<(), String> {
         self.history.record_response(request, timestamp).map_err(|e| e.to_string())?;
         *self.issued.entry(node).or_default() += 1;
-        if let Some((_, asked)) = self.open.remove(&request) {
-            self.latencies.push(self.world.now() - asked);
+        if let Some((_, requested_at)) = self.open.remove(&request) {
+            self.latencies.push(self.simulation.now() - requested_at);
         }
         Ok(())
     }
 
     /// Returns the number of requests without a response.
     pub(crate) fn open(&self) -> usize {
-        self.history.open().count()
+        self.history.open_requests().count()
     }
 
     /// Returns the number of timestamps issued at a node so far.
@@ -133,25 +137,25 @@ impl<P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report
         &self.latencies
     }
 
-    pub(crate) fn total(&self) -> Total {
-        Total {
+    pub(crate) fn total(&self) -> RunStats {
+        RunStats {
             sessions: self.sessions,
             timestamps: self.history.issued(),
             failed: self.failed,
-            counts: self.world.counts(),
-            fingerprint: self.world.fingerprint(),
+            counts: self.simulation.stats(),
+            fingerprint: self.simulation.fingerprint(),
         }
     }
 }
 
 /// Runs one simulation with faults and settings generated from its seed.
-pub(crate) fn run_random<P>(run: Run) -> Result<Total, String>
+pub(crate) fn run_random<P>(run: Run) -> Result<RunStats, String>
 where
     P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report>,
 {
     let mut rng = Rng::new(run.seed ^ CONFIG_SEED_SALT);
     let faults = Faults::random(&mut rng);
-    run_with_faults::<P>(run, faults, settings(&mut rng))
+    run_with_faults::<P>(run, faults, random_settings(&mut rng))
 }
 
 /// Runs one simulation with faults, then heals the cluster and checks that it recovers.
@@ -159,27 +163,27 @@ pub(crate) fn run_with_faults<P>(
     Run { seed, trace }: Run,
     faults: Faults,
     settings: Vec<Settings>,
-) -> Result<Total, String>
+) -> Result<RunStats, String>
 where
     P: Process<Settings = Settings, Command = RequestTimestamp, Report = Report>,
 {
     let mut service = Service::<P>::new(seed, faults, settings, trace);
     service.request_until(FAULTS_END)?;
 
-    service.world.heal();
-    let rested = service.world.now() + REST;
-    service.run_until(rested)?;
-    let open: Vec<u64> = service.history.open().collect();
+    service.simulation.heal();
+    let recovery_end = service.simulation.now() + RECOVERY_TIME;
+    service.run_until(recovery_end)?;
+    let open: Vec<u64> = service.history.open_requests().collect();
     if !open.is_empty() {
-        return Err(format!("requests {open:?} have no response {REST:?} after healing"));
+        return Err(format!("requests {open:?} have no response {RECOVERY_TIME:?} after healing"));
     }
     // Request one timestamp at a time, because the random settings may reserve only one value per lease, queue only one
     // reply per server, and time out after a few syncs.
     for node in (0..u16::from(NODES)).map(NodeId) {
-        let given = service.issued_at(node);
+        let issued_before = service.issued_at(node);
         service.request_timestamp(node);
-        service.run_until(service.world.now() + Duration::from_secs(1))?;
-        if service.issued_at(node) != given + 1 {
+        service.run_until(service.simulation.now() + Duration::from_secs(1))?;
+        if service.issued_at(node) != issued_before + 1 {
             return Err(format!("could not get a timestamp at {node} after healing"));
         }
     }
@@ -197,7 +201,7 @@ pub(crate) fn default_settings() -> Settings {
 }
 
 /// Returns random settings that provoke rare cases, such as exhausted leases and many waiters in one session.
-pub(crate) fn settings(rng: &mut Rng) -> Vec<Settings> {
+pub(crate) fn random_settings(rng: &mut Rng) -> Vec<Settings> {
     let retry = Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) };
     let settings = Settings {
         client: client::Options {

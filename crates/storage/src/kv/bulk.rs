@@ -12,12 +12,12 @@
 //!
 //! After a crash before step 3, the intent record remains. Opening the store then deletes all entries with the load's
 //! timestamp in the recorded ranges ([`recover`], which is idempotent). This exactly undoes the load, because it only
-//! wrote keys without a committed version ([`Part::fresh`], [`Part::load`]), either under locks or as hidden keys that
+//! wrote keys without a committed version ([`SiteWriteSet::fresh`], [`SiteWriteSet::bulk_load`]), either under locks or as hidden keys that
 //! no other transaction could write.
 
 use super::commit::stamped;
 use super::store::{Shared, keyspace_name};
-use super::writes::{Part, WriteSet};
+use super::writes::{SiteWriteSet, WriteSet};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Slice};
 use parking_lot::Mutex;
 use std::panic::resume_unwind;
@@ -29,21 +29,21 @@ const UNDO_CHUNK: usize = 10_000;
 const INTENT_PREFIX: &[u8] = b"bulk:";
 
 /// Returns true if one site's write map is large enough to be ingested as SSTables.
-pub(crate) fn is_large_part(shared: &Shared, part: &Part) -> bool {
+pub(crate) fn is_large_part(shared: &Shared, part: &SiteWriteSet) -> bool {
     part.fresh && part.map.len() >= shared.options.bulk_keys
 }
 
 /// Returns true if a transaction has a large write map or a bulk-load buffer on any site.
 pub(crate) fn is_large(shared: &Shared, writes: &WriteSet) -> bool {
-    writes.has_load() || writes.parts().iter().any(|part| is_large_part(shared, part))
+    writes.has_bulk_load() || writes.parts().iter().any(|part| is_large_part(shared, part))
 }
 
 /// The per-site write sets of a commit round that are ingested as SSTables.
-pub(crate) struct BulkParts<'a> {
+pub(crate) struct BulkWrites<'a> {
     /// The write sets with large write maps, each with its commit timestamp.
-    parts: Vec<(u64, &'a Part)>,
+    parts: Vec<(u64, &'a SiteWriteSet)>,
     /// The write sets with bulk-load buffers, each with its commit timestamp.
-    loads: Vec<(u64, &'a Part)>,
+    loads: Vec<(u64, &'a SiteWriteSet)>,
     intent_keys: Vec<Vec<u8>>,
 }
 
@@ -52,38 +52,38 @@ pub(crate) fn begin<'a>(
     shared: &Shared,
     round: impl Iterator<Item = (u64, &'a WriteSet)>,
     batch: &mut OwnedWriteBatch,
-) -> BulkParts<'a> {
-    let mut large = BulkParts { parts: Vec::new(), loads: Vec::new(), intent_keys: Vec::new() };
+) -> BulkWrites<'a> {
+    let mut bulk_writes = BulkWrites { parts: Vec::new(), loads: Vec::new(), intent_keys: Vec::new() };
     for (timestamp, writes) in round {
         for part in writes.parts() {
             let map = part.map.first_key().zip(part.map.last_key()).filter(|_| is_large_part(shared, part));
-            let bounds = part.load.bounds().chain(map).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+            let bounds = part.bulk_load.bounds().chain(map).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
             let Some((first, last)) = bounds else { continue };
             let key = [INTENT_PREFIX, &timestamp.to_be_bytes(), part.space.name.as_bytes()].concat();
             let first_length = (first.len() as u16).to_le_bytes();
-            batch.insert(&shared.own, key.clone(), [&first_length, first, last].concat());
-            large.intent_keys.push(key);
-            large.parts.extend(map.map(|_| (timestamp, part)));
-            large.loads.extend((!part.load.is_empty()).then_some((timestamp, part)));
+            batch.insert(&shared.metadata, key.clone(), [&first_length, first, last].concat());
+            bulk_writes.intent_keys.push(key);
+            bulk_writes.parts.extend(map.map(|_| (timestamp, part)));
+            bulk_writes.loads.extend((!part.bulk_load.is_empty()).then_some((timestamp, part)));
         }
     }
-    large
+    bulk_writes
 }
 
 /// Writes the SSTables on `threads` threads. Each unit of work is one bulk-load buffer or one key range of a write map.
-pub(crate) fn ingest(large: &BulkParts<'_>, threads: usize) -> fjall::Result<()> {
-    let ranges = threads.div_ceil(large.parts.len().max(1));
-    let tables = large
+pub(crate) fn ingest(bulk_writes: &BulkWrites<'_>, threads: usize) -> fjall::Result<()> {
+    let ranges = threads.div_ceil(bulk_writes.parts.len().max(1));
+    let tables = bulk_writes
         .parts
         .iter()
         .flat_map(|(timestamp, part)| part.map.parts(ranges).map(move |entries| (*timestamp, part, entries)));
-    let (loads, tables) = (Mutex::new(large.loads.iter()), Mutex::new(tables));
+    let (loads, tables) = (Mutex::new(bulk_writes.loads.iter()), Mutex::new(tables));
     let next_load = || loads.lock().next();
     let next = || tables.lock().next();
     thread::scope(|scope| {
         let work = || -> fjall::Result<()> {
             while let Some((timestamp, part)) = next_load() {
-                write_table(*timestamp, part, part.load.iter())?;
+                write_table(*timestamp, part, part.bulk_load.iter())?;
             }
             while let Some((timestamp, part, entries)) = next() {
                 write_table(timestamp, part, entries.map(Ok))?;
@@ -91,18 +91,18 @@ pub(crate) fn ingest(large: &BulkParts<'_>, threads: usize) -> fjall::Result<()>
             Ok(())
         };
         let workers: Vec<_> = (1..threads).map(|_| scope.spawn(work)).collect();
-        let own = work();
+        let own_result = work();
         // Propagate a worker's panic so that it is handled like a panic in the committer.
         workers
             .into_iter()
             .map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic)))
-            .fold(own, Result::and)
+            .fold(own_result, Result::and)
     })
 }
 
 fn write_table<B: AsRef<[u8]> + Into<Slice>>(
     timestamp: u64,
-    part: &Part,
+    part: &SiteWriteSet,
     entries: impl Iterator<Item = std::io::Result<(B, Option<B>)>>,
 ) -> fjall::Result<()> {
     let mut table = part.space.keyspace.start_ingestion()?;
@@ -117,15 +117,15 @@ fn write_table<B: AsRef<[u8]> + Into<Slice>>(
 }
 
 /// Adds the removal of the intent records to the batch that commits the round.
-pub(crate) fn end(shared: &Shared, large: &BulkParts<'_>, batch: &mut OwnedWriteBatch) {
-    for intent in &large.intent_keys {
-        batch.remove(&shared.own, intent.clone());
+pub(crate) fn end(shared: &Shared, bulk_writes: &BulkWrites<'_>, batch: &mut OwnedWriteBatch) {
+    for intent in &bulk_writes.intent_keys {
+        batch.remove(&shared.metadata, intent.clone());
     }
 }
 
 /// Undoes the bulk loads that were interrupted by a crash.
-pub(crate) fn recover(db: &Database, own: &Keyspace) -> fjall::Result<()> {
-    let intents = own.prefix(INTENT_PREFIX).map(fjall::Guard::into_inner).collect::<fjall::Result<Vec<_>>>()?;
+pub(crate) fn recover(db: &Database, metadata: &Keyspace) -> fjall::Result<()> {
+    let intents = metadata.prefix(INTENT_PREFIX).map(fjall::Guard::into_inner).collect::<fjall::Result<Vec<_>>>()?;
     for (key, value) in intents {
         if let Some((timestamp, name, first, last)) = parse(&key, &value) {
             tracing::warn!(site = name, "undoing a load that was interrupted by a crash");
@@ -133,7 +133,7 @@ pub(crate) fn recover(db: &Database, own: &Keyspace) -> fjall::Result<()> {
             undo(db, &keyspace, timestamp, first, last)?;
         }
         let mut batch = OwnedWriteBatch::with_capacity(db.clone(), 1).durability(Some(PersistMode::SyncAll));
-        batch.remove(own, key);
+        batch.remove(metadata, key);
         batch.commit()?;
     }
     Ok(())

@@ -17,7 +17,7 @@
 //! locks.
 
 use super::bulk;
-use super::error::{panic_text, tree_error};
+use super::error::{lsm_error, panic_text};
 use super::locks::{coordinator_changed, is_superseded};
 use super::prepared::{Prepared, PreparedSet, PreparedSummary};
 use super::reads::{History, serialization_failure};
@@ -37,16 +37,16 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const CLOCK_LEASE_MICROS: u64 = 1_000_000;
 
 /// The maximum number of transactions in one round.
-const MAX_GROUP: usize = 1024;
+const MAX_ROUND_REQUESTS: usize = 1024;
 
 /// The number of sealed memtables per site above which commits wait for flushes. The LSM engine stalls at 4 by sleeping
 /// in 100 ms steps, and would sleep forever if its flush thread had died. Waiting here is finer-grained and detects
 /// that failure.
-const MAX_SEALED: usize = 2;
+const MAX_SEALED_MEMTABLES: usize = 2;
 
 /// The number of level-0 SSTables per site above which commits wait for compaction. The LSM engine starts stalling
 /// writes at 20 runs.
-const MAX_L0: usize = 40;
+const MAX_L0_TABLES: usize = 40;
 
 /// The interval between checks of free disk space.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -65,7 +65,7 @@ struct Round {
     /// The transactions that this round prepares.
     prepared: Vec<Arc<str>>,
     /// The prepared transactions that this round finishes, with the piece counts of their records.
-    ended: Vec<(Arc<str>, u32)>,
+    finished: Vec<(Arc<str>, u32)>,
 }
 
 /// The state that is owned by the committer thread.
@@ -155,7 +155,7 @@ impl Committer {
                 None => shared.wake.wait(&mut queue),
             }
         }
-        let mut group = Vec::with_capacity(queue.waiting.len().min(MAX_GROUP));
+        let mut group = Vec::with_capacity(queue.waiting.len().min(MAX_ROUND_REQUESTS));
         let mut bytes = 0;
         let mut names = HashSet::new();
         while let Some(next) = queue.waiting.front() {
@@ -169,7 +169,7 @@ impl Committer {
                 }
             }
             // A request that exceeds the size limit forms a group of its own.
-            if !group.is_empty() && (bytes > shared.options.group_bytes || group.len() == MAX_GROUP) {
+            if !group.is_empty() && (bytes > shared.options.group_bytes || group.len() == MAX_ROUND_REQUESTS) {
                 break;
             }
             group.extend(queue.waiting.pop_front());
@@ -179,7 +179,7 @@ impl Committer {
 
     fn round(&mut self, shared: &Shared, group: Vec<Request>) {
         self.refresh_free_space(shared);
-        let mut round = Round { accepted: Vec::with_capacity(group.len()), prepared: vec![], ended: vec![] };
+        let mut round = Round { accepted: Vec::with_capacity(group.len()), prepared: vec![], finished: vec![] };
         for mut request in group {
             match self.accept(shared, &mut round, &mut request) {
                 Ok(()) => round.accepted.push((self.tick(), request)),
@@ -190,8 +190,8 @@ impl Committer {
             return;
         }
         let new_epoch = self.epoch > shared.locks.epoch();
-        if let Err((untouched, error)) = self.write(shared, &round, new_epoch) {
-            return fail(shared, round.accepted, untouched, &error);
+        if let Err((nothing_committed, error)) = self.write(shared, &round, new_epoch) {
+            return fail(shared, round.accepted, nothing_committed, &error);
         }
         // Update fragment versions before publishing, so that a reader whose snapshot is not older than a fragment's
         // version always reads that version.
@@ -245,13 +245,13 @@ impl Committer {
                         format!("prepared transaction with identifier \"{name}\" does not exist"),
                     )
                 })?;
-                round.ended.push((name.clone(), prepared.pieces));
+                round.finished.push((name.clone(), prepared.pieces));
                 request.locks = prepared.locks;
                 if *commit {
                     request.writes = prepared.writes;
                 }
             }
-            Task::Admit => {}
+            Task::BeginEpoch => {}
         }
         self.epoch = self.epoch.max(epoch);
         Ok(())
@@ -270,7 +270,7 @@ impl Committer {
     }
 
     fn refresh_free_space(&mut self, shared: &Shared) {
-        if self.space_checked.is_none_or(|at| at.elapsed() > DISK_CHECK_INTERVAL) {
+        if self.space_checked.is_none_or(|checked_at| checked_at.elapsed() > DISK_CHECK_INTERVAL) {
             // If the file system does not report free space, assume that there is enough.
             self.space_left = fs4::available_space(&shared.dir).unwrap_or(u64::MAX);
             self.space_checked = Some(Instant::now());
@@ -291,7 +291,7 @@ impl Committer {
                 WRITE_AMPLIFICATION
                     * self.prepared.get(name).map_or(0, |prepared| prepared.bytes as u64 + prepared.writes.spilled())
             }
-            Task::Finish { commit: false, .. } | Task::Admit => 0,
+            Task::Finish { commit: false, .. } | Task::BeginEpoch => 0,
         };
         if self.space_left >= needed {
             return Ok(());
@@ -305,15 +305,15 @@ impl Committer {
 
     /// Updates the shared list of prepared transactions.
     fn update_prepared_list(&self, shared: &Shared, round: &Round) {
-        if round.prepared.is_empty() && round.ended.is_empty() {
+        if round.prepared.is_empty() && round.finished.is_empty() {
             return;
         }
-        let mut listed = shared.prepared.lock();
-        for (name, _) in &round.ended {
-            listed.remove(name);
+        let mut summaries = shared.prepared.lock();
+        for (name, _) in &round.finished {
+            summaries.remove(name);
         }
-        let of = |name: &Arc<str>| Some((name.clone(), PreparedSummary::of(self.prepared.get(name)?)));
-        listed.extend(round.prepared.iter().filter_map(of));
+        let summarize = |name: &Arc<str>| Some((name.clone(), PreparedSummary::of(self.prepared.get(name)?)));
+        summaries.extend(round.prepared.iter().filter_map(summarize));
     }
 
     /// Writes a round. On failure, the flag is true if it is certain that nothing was committed.
@@ -321,11 +321,11 @@ impl Committer {
         let large = round.accepted.iter().any(|(_, request)| bulk::is_large(shared, &request.writes));
         let durable = large
             || new_epoch
-            || !(round.prepared.is_empty() && round.ended.is_empty())
+            || !(round.prepared.is_empty() && round.finished.is_empty())
             || round.accepted.iter().any(|(_, request)| request.durable);
         let mut batch = self.write_ahead(shared, round, large, durable).map_err(|error| (true, error))?;
         if new_epoch {
-            batch.insert(&shared.own, EPOCH_KEY, Slice::new(&self.epoch.to_le_bytes()));
+            batch.insert(&shared.metadata, EPOCH_KEY, Slice::new(&self.epoch.to_le_bytes()));
         }
         // The LSM engine reports an earlier failure (`Poisoned`) before it writes anything. Other errors come from the
         // write itself.
@@ -359,7 +359,7 @@ impl Committer {
                 record::write(shared, name, prepared, &mut batch)?;
             }
         }
-        for (name, pieces) in &round.ended {
+        for (name, pieces) in &round.finished {
             record::remove(shared, name, *pieces, &mut batch);
         }
         Ok(batch)
@@ -384,7 +384,7 @@ impl Committer {
 
     /// Builds the batch of a round, excluding the writes that are ingested as SSTables.
     fn batch(&mut self, shared: &Shared, accepted: &[(u64, Request)], durable: bool) -> OwnedWriteBatch {
-        let small = |request: &Request| -> usize {
+        let batch_item_count = |request: &Request| -> usize {
             request
                 .writes
                 .parts()
@@ -393,7 +393,7 @@ impl Committer {
                 .map(|part| part.map.len())
                 .sum()
         };
-        let items: usize = accepted.iter().map(|(_, request)| small(request)).sum();
+        let items: usize = accepted.iter().map(|(_, request)| batch_item_count(request)).sum();
         let mode = if durable { PersistMode::SyncAll } else { PersistMode::Buffer };
         let mut batch = OwnedWriteBatch::with_capacity(shared.db.clone(), items + 1).durability(Some(mode));
         for (timestamp, request) in accepted {
@@ -422,7 +422,7 @@ impl Committer {
 
     /// Adds the store's metadata to a batch: the clock lease and the changed fragment sizes.
     fn add_metadata(&self, shared: &Shared, batch: &mut OwnedWriteBatch, lease: u64) {
-        batch.insert(&shared.own, CLOCK_KEY, Slice::new(&lease.to_le_bytes()));
+        batch.insert(&shared.metadata, CLOCK_KEY, Slice::new(&lease.to_le_bytes()));
         let dirty = shared.sizes.take_dirty();
         if dirty.is_empty() {
             return;
@@ -433,7 +433,7 @@ impl Committer {
             let mut key = size_prefix(&space.name);
             key.extend_from_slice(&fragment.to_be_bytes());
             let value = [size.rows.to_le_bytes(), size.bytes.to_le_bytes()].concat();
-            batch.insert(&shared.own, key, value);
+            batch.insert(&shared.metadata, key, value);
         }
     }
 
@@ -444,7 +444,7 @@ impl Committer {
             return;
         }
         if let Err(error) = shared.db.persist(PersistMode::SyncAll) {
-            reject_writes(shared, tree_error("syncing the journal in", &shared.dir, &error));
+            reject_writes(shared, lsm_error("syncing the journal in", &shared.dir, &error));
         }
     }
 
@@ -454,7 +454,7 @@ impl Committer {
         let mut batch = OwnedWriteBatch::with_capacity(shared.db.clone(), 8).durability(Some(PersistMode::SyncAll));
         self.add_metadata(shared, &mut batch, self.clock);
         if let Err(error) = batch.commit() {
-            reject_writes(shared, tree_error("closing", &shared.dir, &error));
+            reject_writes(shared, lsm_error("closing", &shared.dir, &error));
         }
     }
 }
@@ -464,7 +464,7 @@ impl Committer {
 /// # Errors
 /// Fails if a flush has failed.
 pub(crate) fn wait_for_flushes(db: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
-    while keyspace.sealed_memtable_count() > MAX_SEALED || keyspace.l0_table_count() > MAX_L0 {
+    while keyspace.sealed_memtable_count() > MAX_SEALED_MEMTABLES || keyspace.l0_table_count() > MAX_L0_TABLES {
         db.persist(PersistMode::Buffer)?;
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -491,9 +491,9 @@ fn reject_writes(shared: &Shared, error: Error) {
 
 /// Fails the requests of a round whose write failed. `nothing_committed` is true if the round is certainly not
 /// committed.
-fn fail(shared: &Shared, round: Vec<(u64, Request)>, untouched: bool, error: &fjall::Error) {
-    let cause = tree_error("writing the journal in", &shared.dir, error);
-    let answer = if untouched {
+fn fail(shared: &Shared, round: Vec<(u64, Request)>, nothing_committed: bool, error: &fjall::Error) {
+    let cause = lsm_error("writing the journal in", &shared.dir, error);
+    let client_error = if nothing_committed {
         cause.clone()
     } else {
         Error::new(
@@ -508,5 +508,5 @@ fn fail(shared: &Shared, round: Vec<(u64, Request)>, untouched: bool, error: &fj
         Error::new(cause.kind(), format!("writes are disabled after an earlier write failure: {}", cause.message()))
             .hint("Fix the cause and restart Atoll. Reads are not affected."),
     );
-    round.into_iter().for_each(|(_, request)| request.respond(Err(answer.clone())));
+    round.into_iter().for_each(|(_, request)| request.respond(Err(client_error.clone())));
 }

@@ -12,19 +12,19 @@ use std::path::Path;
 const DISK_FULL_THRESHOLD: u64 = 8 * 1024 * 1024;
 
 /// Converts an I/O error on `path`. `operation` is a description such as "reading".
-pub(crate) fn io_error(doing: &str, path: &Path, error: &io::Error) -> Error {
+pub(crate) fn io_error(operation: &str, path: &Path, error: &io::Error) -> Error {
     let kind = if error.kind() == io::ErrorKind::StorageFull || error.kind() == io::ErrorKind::QuotaExceeded {
         ErrorKind::DiskFull
     } else {
         ErrorKind::Io
     };
-    Error::new(kind, format!("{doing} {}: {error}", path.display()))
+    Error::new(kind, format!("{operation} {}: {error}", path.display()))
 }
 
 /// Converts an LSM engine error in the directory `path`. `operation` is a description such as "reading".
-pub(crate) fn tree_error(doing: &str, path: &Path, error: &fjall::Error) -> Error {
+pub(crate) fn lsm_error(operation: &str, path: &Path, error: &fjall::Error) -> Error {
     match error {
-        fjall::Error::Io(e) | fjall::Error::Storage(fjall::LsmError::Io(e)) => io_error(doing, path, e),
+        fjall::Error::Io(e) | fjall::Error::Storage(fjall::LsmError::Io(e)) => io_error(operation, path, e),
         fjall::Error::Locked => Error::new(
             ErrorKind::CannotConnectNow,
             format!("data directory {} is in use by another process", path.display()),
@@ -32,14 +32,14 @@ pub(crate) fn tree_error(doing: &str, path: &Path, error: &fjall::Error) -> Erro
         // A worker thread of the LSM engine died and logged the cause. Check for the most likely one, a full disk.
         fjall::Error::Poisoned => match fs4::available_space(path) {
             Ok(free) if free < DISK_FULL_THRESHOLD => {
-                Error::new(ErrorKind::DiskFull, format!("{doing} {}: no space left on the device", path.display()))
+                Error::new(ErrorKind::DiskFull, format!("{operation} {}: no space left on the device", path.display()))
             }
             _ => Error::new(
                 ErrorKind::Io,
-                format!("{doing} {}: an earlier flush or write failed (see the log)", path.display()),
+                format!("{operation} {}: an earlier flush or write failed (see the log)", path.display()),
             ),
         },
-        other => Error::new(ErrorKind::DataCorrupted, format!("{doing} {}: {other}", path.display())).hint(
+        other => Error::new(ErrorKind::DataCorrupted, format!("{operation} {}: {other}", path.display())).hint(
             "A file in this directory is damaged. Restore the file or the whole directory from a backup. \
 Intact data remains readable.",
         ),

@@ -50,12 +50,12 @@ pub(crate) fn check(dir: &Path) -> Result<()> {
     for (n, (_, path)) in journals.iter().enumerate() {
         let journal = fs::read(path).map_err(|e| io_error("reading", path, &e))?;
         match classify_tail(&journal) {
-            End::Clean => {}
-            End::Torn(at) if n == newest => {
+            TailState::Clean => {}
+            TailState::Torn(at) if n == newest => {
                 tracing::warn!(journal = %path.display(), at, "truncating incomplete journal tail left by a crash");
                 truncate(path, at).map_err(|e| io_error("writing", path, &e))?;
             }
-            End::Torn(at) | End::Damaged(at) => {
+            TailState::Torn(at) | TailState::Damaged(at) => {
                 return Err(Error::new(
                     ErrorKind::DataCorrupted,
                     format!("journal {} is damaged at byte {at}, and complete commits follow", path.display()),
@@ -67,15 +67,15 @@ pub(crate) fn check(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn truncate(path: &Path, at: usize) -> io::Result<()> {
+fn truncate(path: &Path, offset: usize) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
-    file.set_len(at as u64)?;
+    file.set_len(offset as u64)?;
     file.sync_all()
 }
 
 /// The state of a journal's tail.
 #[derive(Debug, PartialEq, Eq)]
-enum End {
+enum TailState {
     /// The journal ends with a complete batch, optionally followed by unused space.
     Clean,
     /// The data from this offset on is not a complete batch.
@@ -84,21 +84,21 @@ enum End {
     Damaged(usize),
 }
 
-fn classify_tail(journal: &[u8]) -> End {
-    let (mut good, mut last) = (0, None);
-    while let Some(batch) = Batch::at(&journal[good..]) {
-        good += batch.size;
+fn classify_tail(journal: &[u8]) -> TailState {
+    let (mut valid_len, mut last) = (0, None);
+    while let Some(batch) = Batch::parse(&journal[valid_len..]) {
+        valid_len += batch.size;
         last = Some(batch.number);
     }
-    if journal[good..].iter().all(|byte| *byte == 0) {
-        return End::Clean;
+    if journal[valid_len..].iter().all(|byte| *byte == 0) {
+        return TailState::Clean;
     }
     // A genuine later batch has a higher sequence number. This rules out user values that contain journal-formatted
     // bytes.
-    let follows = (good + 1..journal.len())
-        .filter(|at| journal[*at] == START)
-        .any(|at| Batch::at(&journal[at..]).is_some_and(|batch| last.is_none_or(|last| batch.number > last)));
-    if follows { End::Damaged(good) } else { End::Torn(good) }
+    let has_later_batch = (valid_len + 1..journal.len()).filter(|offset| journal[*offset] == START).any(|offset| {
+        Batch::parse(&journal[offset..]).is_some_and(|batch| last.is_none_or(|last| batch.number > last))
+    });
+    if has_later_batch { TailState::Damaged(valid_len) } else { TailState::Torn(valid_len) }
 }
 
 /// A complete batch.
@@ -109,7 +109,7 @@ struct Batch {
 
 impl Batch {
     /// Parses the batch at the start of `bytes`, if it is complete and its checksum matches.
-    fn at(bytes: &[u8]) -> Option<Self> {
+    fn parse(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;
         let [START] = take(&mut rest)? else { return None };
         let items = u32::from_le_bytes(take(&mut rest)?);
@@ -134,14 +134,14 @@ impl Batch {
         let content = &content[..content.len() - rest.len()];
         let [END] = take(&mut rest)? else { return None };
         let checksum = u64::from_le_bytes(take(&mut rest)?);
-        let whole = take(&mut rest)? == TRAILER && checksum == xxh3_64(content);
-        whole.then_some(Batch { size: bytes.len() - rest.len(), number })
+        let is_complete = take(&mut rest)? == TRAILER && checksum == xxh3_64(content);
+        is_complete.then_some(Batch { size: bytes.len() - rest.len(), number })
     }
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
-    let (taken, behind) = rest.split_first_chunk()?;
-    *rest = behind;
+    let (taken, remainder) = rest.split_first_chunk()?;
+    *rest = remainder;
     Some(*taken)
 }
 
@@ -184,19 +184,23 @@ mod tests {
     fn any_damage_to_last_batch_is_a_torn_tail() {
         let (first, last) = (batch(1, b"first"), batch(2, &noise(10 * PAGE)));
         let whole = [first.clone(), last.clone()].concat();
-        assert_eq!(classify_tail(&whole), End::Clean);
-        assert_eq!(classify_tail(&[whole.clone(), vec![0; 100]].concat()), End::Clean, "unused space");
-        for at in (1..last.len()).step_by(61) {
-            assert_eq!(classify_tail(&whole[..first.len() + at]), End::Torn(first.len()), "cut after {at} bytes");
+        assert_eq!(classify_tail(&whole), TailState::Clean);
+        assert_eq!(classify_tail(&[whole.clone(), vec![0; 100]].concat()), TailState::Clean, "unused space");
+        for offset in (1..last.len()).step_by(61) {
+            assert_eq!(
+                classify_tail(&whole[..first.len() + offset]),
+                TailState::Torn(first.len()),
+                "cut after {offset} bytes"
+            );
         }
         for page in (0..whole.len()).step_by(PAGE) {
             let mut torn = whole.clone();
             let from = page.max(first.len());
             torn[from..(page + PAGE).min(whole.len())].fill(0);
-            assert_eq!(classify_tail(&torn), End::Torn(first.len()), "the page at {page} was never written");
+            assert_eq!(classify_tail(&torn), TailState::Torn(first.len()), "the page at {page} was never written");
             let mut garbled = whole.clone();
             garbled[from] ^= 0x40;
-            assert_eq!(classify_tail(&garbled), End::Torn(first.len()), "byte {from} was corrupted");
+            assert_eq!(classify_tail(&garbled), TailState::Torn(first.len()), "byte {from} was corrupted");
         }
     }
 
@@ -205,23 +209,23 @@ mod tests {
         let batches: Vec<Vec<u8>> = (1..=3).map(|n| batch(n, &noise(100 * n as usize))).collect();
         let whole = batches.concat();
         // The checksum covers a batch's contents but not its sequence number.
-        let is_number = |at: usize| (5..13).contains(&(at % batches[0].len())) && at < 2 * batches[0].len();
-        for at in (0..batches[0].len() + batches[1].len()).filter(|at| !is_number(*at)) {
+        let is_number = |offset: usize| (5..13).contains(&(offset % batches[0].len())) && offset < 2 * batches[0].len();
+        for offset in (0..batches[0].len() + batches[1].len()).filter(|offset| !is_number(*offset)) {
             let mut damaged = whole.clone();
-            damaged[at] ^= 0x40;
-            let begins = if at < batches[0].len() { 0 } else { batches[0].len() };
-            assert_eq!(classify_tail(&damaged), End::Damaged(begins), "byte {at}");
+            damaged[offset] ^= 0x40;
+            let batch_start = if offset < batches[0].len() { 0 } else { batches[0].len() };
+            assert_eq!(classify_tail(&damaged), TailState::Damaged(batch_start), "byte {offset}");
         }
         let mut zeroed = [batch(1, b"first"), batch(2, &noise(3 * PAGE)), batch(3, b"third")].concat();
         zeroed[PAGE..2 * PAGE].fill(0);
-        assert_eq!(classify_tail(&zeroed), End::Damaged(batch(1, b"first").len()), "a page of zeros");
+        assert_eq!(classify_tail(&zeroed), TailState::Damaged(batch(1, b"first").len()), "a page of zeros");
     }
 
     #[test]
     fn journal_data_inside_a_value_is_not_a_commit() {
         let stored = [batch(1, b"once"), batch(2, b"twice")].concat();
         let journal = [batch(8, b"first"), batch(9, &stored)].concat();
-        assert_eq!(classify_tail(&journal), End::Clean);
-        assert_eq!(classify_tail(&journal[..journal.len() - 1]), End::Torn(batch(8, b"first").len()));
+        assert_eq!(classify_tail(&journal), TailState::Clean);
+        assert_eq!(classify_tail(&journal[..journal.len() - 1]), TailState::Torn(batch(8, b"first").len()));
     }
 }

@@ -22,22 +22,22 @@ enum Layer {
 
 /// The keys that a transaction bulk-loads into one site. A clone is an immutable snapshot.
 #[derive(Clone, Default)]
-pub(crate) struct Load {
+pub(crate) struct BulkLoadBuffer {
     layers: Vec<Layer>,
     /// The number of layers frozen by savepoints.
-    closed: usize,
+    frozen_layers: usize,
     /// The size of the in-memory layers, in bytes.
     buffered: usize,
     /// The memory footprint of the spilled layers, in bytes.
     indexed: usize,
 }
 
-impl Load {
+impl BulkLoadBuffer {
     pub(crate) fn is_empty(&self) -> bool {
         self.layers.is_empty()
     }
 
-    /// Returns the number of bytes of memory that [`Load::spill`] would free.
+    /// Returns the number of bytes of memory that [`BulkLoadBuffer::spill`] would free.
     pub(crate) fn buffered(&self) -> usize {
         self.buffered
     }
@@ -49,8 +49,8 @@ impl Load {
 
     /// Returns the total size of the spill files.
     pub(crate) fn file_bytes(&self) -> u64 {
-        let of = |layer: &Layer| if let Layer::Spilled(spill, _) = layer { spill.file_bytes() } else { 0 };
-        self.layers.iter().map(of).sum()
+        let layer_bytes = |layer: &Layer| if let Layer::Spilled(spill, _) = layer { spill.file_bytes() } else { 0 };
+        self.layers.iter().map(layer_bytes).sum()
     }
 
     /// Returns the first and last key of each layer.
@@ -62,15 +62,15 @@ impl Load {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
-        let of = |layer: &Layer| match layer {
+        let lookup = |layer: &Layer| match layer {
             Layer::Memory(map) => map.get(key).flatten().map(|payload| Ok(Slice::new(payload))),
             Layer::Spilled(spill, _) => spill.get(key).transpose(),
         };
-        self.layers.iter().rev().find_map(of).transpose()
+        self.layers.iter().rev().find_map(lookup).transpose()
     }
 
     pub(crate) fn put(&mut self, key: &[u8], payload: &[u8]) {
-        let Some(Layer::Memory(map)) = self.layers[self.closed..].last_mut() else {
+        let Some(Layer::Memory(map)) = self.layers[self.frozen_layers..].last_mut() else {
             self.layers.push(Layer::Memory(Arc::default()));
             return self.put(key, payload);
         };
@@ -95,13 +95,13 @@ impl Load {
 
     /// Creates a savepoint.
     pub(crate) fn savepoint(&mut self) -> usize {
-        self.closed = self.layers.len();
-        self.closed
+        self.frozen_layers = self.layers.len();
+        self.frozen_layers
     }
 
-    pub(crate) fn rollback_to(&mut self, mark: usize) {
-        self.closed = mark;
-        for layer in self.layers.drain(mark..) {
+    pub(crate) fn rollback_to(&mut self, savepoint: usize) {
+        self.frozen_layers = savepoint;
+        for layer in self.layers.drain(savepoint..) {
             match layer {
                 Layer::Memory(map) => self.buffered -= map.bytes(),
                 Layer::Spilled(_, bytes) => self.indexed -= bytes,
@@ -115,7 +115,13 @@ impl Load {
     }
 
     /// Iterates over the entries in a range, overlaid with those of `overlay`.
-    pub(crate) fn range(&self, over: Arc<SortedMap>, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Merge {
+    pub(crate) fn range(
+        &self,
+        overlay: Arc<SortedMap>,
+        lower: Bound<&[u8]>,
+        upper: Bound<&[u8]>,
+        reverse: bool,
+    ) -> Merge {
         let source = |layer| match layer {
             Layer::Memory(map) => Source::Memory(Cursor::new(map, lower, upper)),
             Layer::Spilled(spill, _) => Source::Spilled {
@@ -125,7 +131,7 @@ impl Load {
                 read: VecDeque::new(),
             },
         };
-        let sources: Vec<_> = self.layers.iter().cloned().chain([Layer::Memory(over)]).map(source).collect();
+        let sources: Vec<_> = self.layers.iter().cloned().chain([Layer::Memory(overlay)]).map(source).collect();
         Merge { needs_advance: (0..sources.len()).collect(), sources, heads: Vec::new(), reverse }
     }
 }
@@ -178,15 +184,15 @@ impl Iterator for Merge {
                 Err(error) => return Some(Err(error)),
             };
             let comes_later = |((key, _), other): &(Write, usize)| {
-                let order = if self.reverse { key.cmp(&write.0) } else { write.0.cmp(key) };
-                order.then(other.cmp(&source)).is_lt()
+                let ordering = if self.reverse { key.cmp(&write.0) } else { write.0.cmp(key) };
+                ordering.then(other.cmp(&source)).is_lt()
             };
             self.heads.insert(self.heads.partition_point(comes_later), (write, source));
         }
         let (write, source) = self.heads.pop()?;
         self.needs_advance.push(source);
-        while let Some((_, hidden)) = self.heads.pop_if(|((key, _), _)| *key == write.0) {
-            self.needs_advance.push(hidden);
+        while let Some((_, shadowed_source)) = self.heads.pop_if(|((key, _), _)| *key == write.0) {
+            self.needs_advance.push(shadowed_source);
         }
         Some(Ok(write))
     }

@@ -109,13 +109,13 @@ impl Run {
 
 /// The locks that have no per-key entry.
 #[derive(Default)]
-struct Implicit {
+struct ImplicitLocks {
     /// The runs in each lock space.
     runs: HashMap<u64, Vec<Run>>,
     ranges: Ranges,
 }
 
-impl Implicit {
+impl ImplicitLocks {
     fn run_with(&self, space: u64, key: &[u8]) -> Option<&Run> {
         self.runs.get(&space)?.iter().find(|run| run.contains(key))
     }
@@ -139,7 +139,7 @@ enum LockRequestResult<'a> {
 
 /// The row locks of one store.
 pub(crate) struct LockTable {
-    implicit: RwLock<Implicit>,
+    implicit: RwLock<ImplicitLocks>,
     shards: Vec<Mutex<HashMap<LockKey, Queue>>>,
     hasher: RandomState,
     waits: Mutex<HashMap<u64, Vec<LockKey>>>,
@@ -238,7 +238,7 @@ impl LockTable {
 
     /// Returns those of the sorted `keys` that have an explicit entry. Must be called with `implicit` held exclusively,
     /// so that no entry is added concurrently.
-    fn explicit<'a>(&self, space: u64, keys: &[&'a [u8]]) -> BTreeSet<&'a [u8]> {
+    fn keys_with_explicit_locks<'a>(&self, space: u64, keys: &[&'a [u8]]) -> BTreeSet<&'a [u8]> {
         let entries: usize = self.shards.iter().map(|shard| shard.lock().len()).sum();
         if entries > keys.len() {
             let has_entry = |key: &&[u8]| {
@@ -247,13 +247,13 @@ impl LockTable {
             };
             return keys.iter().copied().filter(has_entry).collect();
         }
-        let mut found = BTreeSet::new();
+        let mut explicit_keys = BTreeSet::new();
         for shard in &self.shards {
             for entry in shard.lock().keys().filter(|entry| entry.space == space) {
-                found.extend(keys.binary_search(&entry.key.as_ref()).ok().map(|at| keys[at]));
+                explicit_keys.extend(keys.binary_search(&entry.key.as_ref()).ok().map(|position| keys[position]));
             }
         }
-        found
+        explicit_keys
     }
 
     /// Returns the number of currently locked keys.
@@ -311,7 +311,7 @@ impl LockOwner {
             return Ok(true);
         }
         loop {
-            let end = match self.request_lock(space, key, mode, wait)? {
+            let owner_wait = match self.request_lock(space, key, mode, wait)? {
                 LockRequestResult::Granted => return Ok(true),
                 LockRequestResult::WouldBlock => return Ok(false),
                 LockRequestResult::Queued(granted, guard) => {
@@ -322,7 +322,7 @@ impl LockOwner {
                     self.request_lock(OWNER_SPACE, &owner.id.to_be_bytes(), LockMode::Shared, wait)?
                 }
             };
-            if let LockRequestResult::Queued(granted, guard) = end {
+            if let LockRequestResult::Queued(granted, guard) = owner_wait {
                 self.wait(granted, guard, wait).await?;
             }
         }
@@ -340,7 +340,7 @@ impl LockOwner {
     /// Acquires a lock by extending a range, provided that no other transaction holds or awaits the key.
     fn lock_in_range(&self, space: u64, key: &[u8], mode: LockMode) -> Result<bool> {
         let mut implicit = self.table.implicit.write();
-        self.check()?;
+        self.check_can_lock()?;
         let entry = LockKey { space, key: Slice::new(key) };
         let mut others = implicit.runs.get(&space).into_iter().flatten().filter(|run| run.owner != self.holder);
         let is_free = !others.any(|run| run.contains(key))
@@ -355,7 +355,7 @@ impl LockOwner {
     fn request_lock(&self, space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<LockRequestResult<'_>> {
         let key = LockKey { space, key: Slice::new(key) };
         let implicit = self.table.implicit.read();
-        self.check()?;
+        self.check_can_lock()?;
         if let Some(run) = implicit.run_with(space, &key.key) {
             if run.owner == self.holder {
                 return Ok(LockRequestResult::Granted);
@@ -416,7 +416,7 @@ impl LockOwner {
             guard.done = true;
             return Ok(());
         }
-        self.check()?;
+        self.check_can_lock()?;
         Err(Error::new(ErrorKind::LockTimeout, "canceling statement due to lock timeout")
             .hint("Another transaction holds a lock on the row. lock_timeout sets how long to wait."))
     }
@@ -428,11 +428,11 @@ impl LockOwner {
     /// As [`LockOwner::lock`].
     pub(crate) async fn lock_run(&self, space: u64, keys: &[&[u8]], wait: LockWait) -> Result<bool> {
         let contended = {
-            let Implicit { runs, ranges } = &mut *self.table.implicit.write();
-            self.check()?;
-            let of_space = runs.entry(space).or_default();
-            let mut contended = self.table.explicit(space, keys);
-            for run in of_space.iter().filter(|run| run.owner != self.holder) {
+            let ImplicitLocks { runs, ranges } = &mut *self.table.implicit.write();
+            self.check_can_lock()?;
+            let space_runs = runs.entry(space).or_default();
+            let mut contended = self.table.keys_with_explicit_locks(space, keys);
+            for run in space_runs.iter().filter(|run| run.owner != self.holder) {
                 contended.extend(keys.iter().copied().filter(|key| run.contains(key)));
             }
             let is_covered =
@@ -444,11 +444,11 @@ impl LockOwner {
                     ranges.extend(self.holder, space, key, LockMode::Exclusive);
                 }
             } else if contended.len() < keys.len() {
-                let at = of_space.iter().position(|run| run.owner == self.holder).unwrap_or(of_space.len());
-                if at == of_space.len() {
-                    of_space.push(Run { owner: self.holder, held: self.held.clone(), keys: SortedMap::default() });
+                let position = space_runs.iter().position(|run| run.owner == self.holder).unwrap_or(space_runs.len());
+                if position == space_runs.len() {
+                    space_runs.push(Run { owner: self.holder, held: self.held.clone(), keys: SortedMap::default() });
                 }
-                let run = &mut of_space[at].keys;
+                let run = &mut space_runs[position].keys;
                 let before = run.bytes();
                 free.for_each(|key| run.set(key, None));
                 self.run_bytes.fetch_add(run.bytes().saturating_sub(before), Ordering::Relaxed);
@@ -490,7 +490,7 @@ impl LockOwner {
     }
 
     /// Checks that this owner may acquire more locks.
-    fn check(&self) -> Result<()> {
+    fn check_can_lock(&self) -> Result<()> {
         if self.sealed.load(Ordering::Relaxed) {
             return Err(finished_error());
         }
@@ -531,7 +531,7 @@ impl LockOwner {
 
     /// Returns the escalated lock ranges.
     pub(crate) fn ranges(&self) -> Vec<LockedRange> {
-        self.table.implicit.read().ranges.of(self.holder)
+        self.table.implicit.read().ranges.owned_by(self.holder)
     }
 
     /// Like [`LockOwner::restore`], for one end of a range.
@@ -593,8 +593,8 @@ impl Drop for WaitGuard<'_> {
         let table = &self.owner.table;
         let mut waits = table.waits.lock();
         if let Some(keys) = waits.get_mut(&self.owner.holder.id) {
-            if let Some(at) = keys.iter().position(|k| *k == self.key) {
-                keys.swap_remove(at);
+            if let Some(position) = keys.iter().position(|k| *k == self.key) {
+                keys.swap_remove(position);
             }
             if keys.is_empty() {
                 waits.remove(&self.owner.holder.id);

@@ -20,7 +20,7 @@ const MAX_NAME_BYTES: usize = 200;
 /// A prepared transaction.
 pub(crate) struct Prepared {
     /// The time at which it was prepared, in microseconds since the Unix epoch.
-    pub(crate) since: u64,
+    pub(crate) prepared_at: u64,
     pub(crate) writes: WriteSet,
     /// The read set, if the transaction is serializable.
     pub(crate) reads: Option<ReadSet>,
@@ -33,16 +33,16 @@ pub(crate) struct Prepared {
 
 impl Prepared {
     /// Creates a prepared transaction whose record has not been written yet.
-    pub(crate) fn new(since: u64, writes: WriteSet, reads: Option<ReadSet>, locks: Arc<LockOwner>) -> Prepared {
+    pub(crate) fn new(prepared_at: u64, writes: WriteSet, reads: Option<ReadSet>, locks: Arc<LockOwner>) -> Prepared {
         let bytes = writes.bytes() + locks.bytes();
-        Prepared { since, writes, reads, locks, bytes, pieces: 0 }
+        Prepared { prepared_at, writes, reads, locks, bytes, pieces: 0 }
     }
 }
 
 /// The summary of a prepared transaction that is shared with other threads.
 pub(crate) struct PreparedSummary {
     /// The time at which it was prepared, in microseconds since the Unix epoch.
-    pub(crate) since: u64,
+    pub(crate) prepared_at: u64,
     /// The fragments that it has written.
     pub(crate) fragments: Vec<u32>,
 }
@@ -51,7 +51,7 @@ impl PreparedSummary {
     pub(crate) fn of(prepared: &Prepared) -> PreparedSummary {
         // Every written fragment has a size delta, even if its row count is unchanged.
         let fragments = prepared.writes.deltas().keys().map(|(_, fragment)| *fragment).collect();
-        PreparedSummary { since: prepared.since, fragments }
+        PreparedSummary { prepared_at: prepared.prepared_at, fragments }
     }
 }
 

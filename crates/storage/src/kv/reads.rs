@@ -27,7 +27,7 @@
 //! them are aborted.
 
 use super::store::Space;
-use super::writes::{Part, WriteSet};
+use super::writes::{SiteWriteSet, WriteSet};
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::Slice;
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -46,7 +46,7 @@ pub(crate) type Range = (Bound<Slice>, Bound<Slice>);
 
 #[derive(Default)]
 struct SpaceReads {
-    everything: bool,
+    whole_site: bool,
     keys: HashSet<Slice>,
     ranges: Vec<Range>,
 }
@@ -58,20 +58,20 @@ pub(crate) struct ReadSet {
 }
 
 impl ReadSet {
-    pub(crate) fn key(&mut self, space: &Space, key: &[u8]) {
+    pub(crate) fn record_key(&mut self, space: &Space, key: &[u8]) {
         let reads = self.spaces.entry(space.index).or_default();
-        if reads.everything || reads.keys.contains(key) {
+        if reads.whole_site || reads.keys.contains(key) {
             return;
         }
         reads.keys.insert(Slice::new(key));
-        reads.bound();
+        reads.enforce_limits();
     }
 
-    pub(crate) fn range(&mut self, space: &Space, range: Range) {
+    pub(crate) fn record_range(&mut self, space: &Space, range: Range) {
         let reads = self.spaces.entry(space.index).or_default();
-        if !reads.everything && !reads.ranges.contains(&range) {
+        if !reads.whole_site && !reads.ranges.contains(&range) {
             reads.ranges.push(range);
-            reads.bound();
+            reads.enforce_limits();
         }
     }
 
@@ -81,13 +81,13 @@ impl ReadSet {
     ) -> impl Iterator<Item = (u32, impl Iterator<Item = &Slice>, impl Iterator<Item = &Range>)> {
         static EVERYTHING: Range = (Bound::Unbounded, Bound::Unbounded);
         self.spaces.iter().map(|(space, reads)| {
-            (*space, reads.keys.iter(), reads.ranges.iter().chain(reads.everything.then_some(&EVERYTHING)))
+            (*space, reads.keys.iter(), reads.ranges.iter().chain(reads.whole_site.then_some(&EVERYTHING)))
         })
     }
 
     fn has_read(&self, space: u32, key: &[u8]) -> bool {
         self.spaces.get(&space).is_some_and(|reads| {
-            reads.everything || reads.keys.contains(key) || reads.ranges.iter().any(|range| contains(range, key))
+            reads.whole_site || reads.keys.contains(key) || reads.ranges.iter().any(|range| contains(range, key))
         })
     }
 
@@ -95,16 +95,16 @@ impl ReadSet {
     pub(crate) fn conflicts_with(&self, writes: &WriteSet) -> bool {
         writes.parts().iter().any(|part| {
             // A bulk load counts as a write of the whole site.
-            !part.load.is_empty() && self.spaces.contains_key(&part.space.index)
+            !part.bulk_load.is_empty() && self.spaces.contains_key(&part.space.index)
                 || part.map.iter().any(|(key, _)| self.has_read(part.space.index, key))
         })
     }
 }
 
 impl SpaceReads {
-    fn bound(&mut self) {
+    fn enforce_limits(&mut self) {
         if self.keys.len() > MAX_KEYS || self.ranges.len() > MAX_RANGES {
-            *self = SpaceReads { everything: true, ..SpaceReads::default() };
+            *self = SpaceReads { whole_site: true, ..SpaceReads::default() };
         }
     }
 }
@@ -136,11 +136,12 @@ impl History {
         if writes.is_empty() {
             return;
         }
-        if writes.has_load() {
+        if writes.has_bulk_load() {
             return self.clear(timestamp);
         }
-        let keys =
-            |part: &'_ Part| part.map.iter().map(|(key, _)| (part.space.index, Slice::new(key))).collect::<Vec<_>>();
+        let keys = |part: &'_ SiteWriteSet| {
+            part.map.iter().map(|(key, _)| (part.space.index, Slice::new(key))).collect::<Vec<_>>()
+        };
         let keys: Vec<(u32, Slice)> = writes.parts().iter().flat_map(keys).collect();
         self.keys += keys.len();
         self.commits.push_back((timestamp, keys));

@@ -9,7 +9,7 @@
 //! transaction was not prepared before a crash, and [`load`] removes the remaining pieces.
 
 use super::commit::wait_for_flushes;
-use super::error::tree_error;
+use super::error::lsm_error;
 use super::locks::{LockMode, LockOwner};
 use super::prepared::{Prepared, PreparedSet};
 use super::reads::{Range, ReadSet};
@@ -85,7 +85,7 @@ impl Entry<'_> {
     /// Parses the first entry and returns it with the remaining bytes.
     fn read(bytes: &[u8]) -> Option<(Entry<'_>, &[u8])> {
         let (head, rest) = bytes.split_at_checked(ENTRY_HEADER_BYTES)?;
-        let length = |at: usize| Some(u32::from_le_bytes(head.get(at..at + 4)?.try_into().ok()?) as usize);
+        let length = |offset: usize| Some(u32::from_le_bytes(head.get(offset..offset + 4)?.try_into().ok()?) as usize);
         let number = u64::from_le_bytes(head.get(1..9)?.try_into().ok()?);
         let (key, rest) = rest.split_at_checked(length(9)?)?;
         let (payload, rest) = rest.split_at_checked(length(13)?)?;
@@ -137,7 +137,7 @@ impl Writer<'_> {
     fn writes(&mut self, writes: &WriteSet) -> fjall::Result<()> {
         for part in writes.parts() {
             self.add(tag::SITE, 0, part.space.name.as_bytes(), &[])?;
-            for write in part.load.iter() {
+            for write in part.bulk_load.iter() {
                 let (key, payload) = write?;
                 self.add(tag::PUT, 1, &key, payload.as_deref().unwrap_or_default())?;
             }
@@ -227,7 +227,7 @@ pub(crate) fn write(
     writer.locks(&prepared.locks)?;
     prepared.pieces = writer.pieces;
     let pieces = writer.pieces.to_le_bytes();
-    Entry { tag: tag::END, number: prepared.since, key: &[], payload: &pieces }.write(&mut writer.piece);
+    Entry { tag: tag::END, number: prepared.prepared_at, key: &[], payload: &pieces }.write(&mut writer.piece);
     batch.insert(&shared.records, piece_key(name, LAST_PIECE), writer.close());
     Ok(())
 }
@@ -244,29 +244,29 @@ pub(crate) fn remove(shared: &Shared, name: &str, pieces: u32, batch: &mut Owned
 /// # Errors
 /// `DataCorrupted` or `NotSupported`, with the transaction's name, or an I/O error.
 pub(crate) fn load(shared: &Shared) -> Result<PreparedSet> {
-    let reading = |e| tree_error("reading prepared transactions in", &shared.dir, &e);
-    let mut found = PreparedSet::default();
+    let read_error = |e| lsm_error("reading prepared transactions in", &shared.dir, &e);
+    let mut prepared_set = PreparedSet::default();
     let mut open: Option<Reader<'_>> = None;
     for entry in shared.records.iter() {
-        let (key, piece) = entry.into_inner().map_err(reading)?;
+        let (key, piece) = entry.into_inner().map_err(read_error)?;
         let (name, number) = parse_piece_key(&key).ok_or_else(|| damaged(shared, "", "invalid record key"))?;
         let mut reader = match open.take() {
             Some(reader) if reader.name == name => reader,
-            cut_short => {
-                cut_short.map_or(Ok(()), |reader| reader.discard()).map_err(reading)?;
+            incomplete => {
+                incomplete.map_or(Ok(()), |reader| reader.discard()).map_err(read_error)?;
                 Reader::new(shared, name)
             }
         };
         if number == LAST_PIECE {
-            let (name, prepared) = reader.last(&piece)?;
-            found.insert(&name, prepared, usize::MAX)?;
+            let (name, prepared) = reader.read_last_piece(&piece)?;
+            prepared_set.insert(&name, prepared, usize::MAX)?;
         } else {
             reader.piece(&piece)?;
             open = Some(reader);
         }
     }
-    open.map_or(Ok(()), |reader| reader.discard()).map_err(reading)?;
-    Ok(found)
+    open.map_or(Ok(()), |reader| reader.discard()).map_err(read_error)?;
+    Ok(prepared_set)
 }
 
 fn parse_piece_key(key: &[u8]) -> Option<(&str, u32)> {
@@ -323,7 +323,9 @@ impl<'a> Reader<'a> {
         if &header[..4] != MAGIC {
             return Err(self.damaged("a piece has an invalid magic number"));
         }
-        let word = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
+        let word = |offset: usize| {
+            u32::from_le_bytes([header[offset], header[offset + 1], header[offset + 2], header[offset + 3]])
+        };
         if word(4) != FORMAT {
             return Err(Error::new(
                 ErrorKind::NotSupported,
@@ -361,12 +363,12 @@ supports format {FORMAT}",
             }
             (tag::DELETE, Some(site)) => self.writes.set(self.shared, site, key, None, number == 1, usize::MAX)?,
             (tag::SIZE, Some(site)) => match (u32::try_from(number), parse_delta(payload)) {
-                (Ok(fragment), Some(delta)) => self.writes.count(site, fragment, delta.rows, delta.bytes),
+                (Ok(fragment), Some(delta)) => self.writes.record_size_change(site, fragment, delta.rows, delta.bytes),
                 _ => return Ok(None),
             },
-            (tag::READ, Some(site)) => self.reads.get_or_insert_default().key(site, key),
+            (tag::READ, Some(site)) => self.reads.get_or_insert_default().record_key(site, key),
             (tag::READ_RANGE, Some(site)) => match parse_range(number, key, payload) {
-                Some(range) => self.reads.get_or_insert_default().range(site, range),
+                Some(range) => self.reads.get_or_insert_default().record_range(site, range),
                 None => return Ok(None),
             },
             (tag::LOCK_SHARED, _) => self.locks.restore(number, key, LockMode::Shared),
@@ -385,17 +387,17 @@ supports format {FORMAT}",
         Ok(Some(()))
     }
 
-    fn last(mut self, piece: &[u8]) -> Result<(Arc<str>, Prepared)> {
-        let before = self.pieces;
+    fn read_last_piece(mut self, piece: &[u8]) -> Result<(Arc<str>, Prepared)> {
+        let preceding_pieces = self.pieces;
         self.piece(piece)?;
-        let Some((since, pieces)) = self.end else { return Err(self.damaged("the end marker is missing")) };
-        if pieces != before {
-            return Err(self.damaged(&format!("expected {pieces} pieces but found {before}")));
+        let Some((prepared_at, pieces)) = self.end else { return Err(self.damaged("the end marker is missing")) };
+        if pieces != preceding_pieces {
+            return Err(self.damaged(&format!("expected {pieces} pieces but found {preceding_pieces}")));
         }
         for (lock_space, keys) in self.runs {
             self.locks.restore_run(lock_space, keys);
         }
-        let prepared = Prepared::new(since, self.writes, self.reads, Arc::new(self.locks));
+        let prepared = Prepared::new(prepared_at, self.writes, self.reads, Arc::new(self.locks));
         Ok((self.name.into(), Prepared { pieces, ..prepared }))
     }
 

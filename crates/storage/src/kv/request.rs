@@ -22,7 +22,7 @@ pub(crate) enum Task {
     /// Commits or rolls back the prepared transaction with this name.
     Finish { name: Arc<str>, commit: bool },
     /// Begins the epoch of the request's `locks`. No transaction is involved.
-    Admit,
+    BeginEpoch,
 }
 
 /// A task and the state of its transaction. The request's epoch is that of `locks`.
@@ -44,7 +44,7 @@ impl Request {
     pub(crate) fn name(&self) -> Option<&Arc<str>> {
         match &self.task {
             Task::Prepare(name) | Task::Finish { name, .. } => Some(name),
-            Task::Commit | Task::Admit => None,
+            Task::Commit | Task::BeginEpoch => None,
         }
     }
 

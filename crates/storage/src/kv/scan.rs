@@ -3,11 +3,11 @@
 //! Invariant: for equal keys the transaction's own write wins, and its own delete hides the committed value. A scan
 //! owns its sources, so it can outlive the transaction and move to another thread.
 
-use super::error::tree_error;
+use super::error::lsm_error;
 use super::load::Merge;
 use super::store::{Published, Space};
 use super::txn::StoredValue;
-use super::writes::{MAX_KEY, Part, spill_read_error};
+use super::writes::{MAX_KEY, SiteWriteSet, spill_read_error};
 use atoll_model::Result;
 use fjall::{Readable, Slice};
 use std::cmp::Ordering;
@@ -20,9 +20,9 @@ pub struct Scan {
     space: Arc<Space>,
     base: fjall::Iter,
     reverse: bool,
-    own: Option<Peekable<Merge>>,
+    own_writes: Option<Peekable<Merge>>,
     /// A committed entry that was read ahead, while the transaction's own earlier keys are returned.
-    ahead: Option<(Slice, Slice)>,
+    lookahead: Option<(Slice, Slice)>,
     base_ended: bool,
 }
 
@@ -64,24 +64,26 @@ impl Scan {
     pub(crate) fn new(
         space: &Arc<Space>,
         snapshot: &Published,
-        own: Option<&Part>,
+        own_writes: Option<&SiteWriteSet>,
         lower: Bound<Slice>,
         upper: Bound<Slice>,
         reverse: bool,
     ) -> Scan {
         let empty = is_empty(&(lower.as_ref(), upper.as_ref()));
-        let own = own.map(|own| own.load.range(own.map.clone(), bytes(&lower), bytes(&upper), reverse).peekable());
+        let own_writes = own_writes.map(|own_writes| {
+            own_writes.bulk_load.range(own_writes.map.clone(), bytes(&lower), bytes(&upper), reverse).peekable()
+        });
         let base = if empty {
             // The LSM engine may not accept inverted bounds, so use a valid placeholder range that is never read.
             snapshot.snapshot.range(&space.keyspace, Slice::new(b"")..=Slice::new(b""))
         } else {
             snapshot.snapshot.range(&space.keyspace, (lower, upper))
         };
-        Scan { space: space.clone(), base, reverse, own, ahead: None, base_ended: empty }
+        Scan { space: space.clone(), base, reverse, own_writes, lookahead: None, base_ended: empty }
     }
 
     fn committed(&mut self) -> Option<Result<(Slice, Slice)>> {
-        if let Some(entry) = self.ahead.take() {
+        if let Some(entry) = self.lookahead.take() {
             return Some(Ok(entry));
         }
         if self.base_ended {
@@ -96,7 +98,7 @@ impl Scan {
             Some(Ok(entry)) => Some(Ok(entry)),
             Some(Err(e)) => {
                 self.base_ended = true;
-                Some(Err(tree_error("reading", self.space.keyspace.path(), &e)))
+                Some(Err(lsm_error("reading", self.space.keyspace.path(), &e)))
             }
         }
     }
@@ -108,22 +110,22 @@ impl Scan {
                 Some(Err(e)) => return Some(Err(e)),
                 None => None,
             };
-            let own = self.own.as_mut()?;
-            let order = match (&committed, own.peek()) {
+            let own_writes = self.own_writes.as_mut()?;
+            let ordering = match (&committed, own_writes.peek()) {
                 (None, None) => return None,
                 (Some(_), None) => Ordering::Less,
                 (None, Some(_)) | (_, Some(Err(_))) => Ordering::Greater,
                 (Some((c, _)), Some(Ok((o, _)))) if self.reverse => o.cmp(c),
                 (Some((c, _)), Some(Ok((o, _)))) => c.cmp(o),
             };
-            if order == Ordering::Less {
+            if ordering == Ordering::Less {
                 return committed.map(|(k, v)| Ok((k, StoredValue::committed(v, &self.space)?)));
             }
-            if order == Ordering::Greater {
-                self.ahead = committed;
+            if ordering == Ordering::Greater {
+                self.lookahead = committed;
             }
-            match own.next()? {
-                Ok((key, Some(payload))) => return Some(Ok((key, StoredValue::own(payload)))),
+            match own_writes.next()? {
+                Ok((key, Some(payload))) => return Some(Ok((key, StoredValue::uncommitted(payload)))),
                 Ok((_, None)) => {}
                 Err(error) => return Some(Err(spill_read_error(&self.space, &error))),
             }
@@ -135,7 +137,7 @@ impl Iterator for Scan {
     type Item = Result<(Slice, StoredValue)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.own.is_some() {
+        if self.own_writes.is_some() {
             return self.merged();
         }
         let entry = self.committed()?;

@@ -60,7 +60,7 @@ fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
 
 impl Page {
     /// Creates a page with capacity for a record of `record` bytes and for slightly more than `slots` entries.
-    fn with_room(record: usize, slots: usize) -> Page {
+    fn with_capacity(record: usize, slots: usize) -> Page {
         let records = Vec::with_capacity(record.max(PAGE_BYTES));
         Page { records, slots: Vec::with_capacity(slots + slots / 8), ..Page::default() }
     }
@@ -111,8 +111,8 @@ impl Page {
             self.prefix_len = key.len();
         } else if !key.starts_with(&first[..self.prefix_len]) {
             self.prefix_len = common_prefix_len(first, key);
-            for at in 0..self.slots.len() {
-                self.slots[at].head = head(&self.key(self.slots[at])[self.prefix_len..]);
+            for index in 0..self.slots.len() {
+                self.slots[index].head = head(&self.key(self.slots[index])[self.prefix_len..]);
             }
         }
     }
@@ -126,7 +126,7 @@ impl Page {
         self.slots.is_empty() || self.records.len() + record <= PAGE_BYTES
     }
 
-    fn insert(&mut self, at: usize, (key, payload): Entry<'_>) {
+    fn insert(&mut self, index: usize, (key, payload): Entry<'_>) {
         self.shrink_prefix(key);
         // The casts are safe: the page size bounds the offset, and the caller bounds the key and payload lengths.
         let slot = Slot {
@@ -137,33 +137,33 @@ impl Page {
         };
         self.records.extend_from_slice(key);
         self.records.extend_from_slice(payload.unwrap_or_default());
-        self.slots.insert(at, slot);
+        self.slots.insert(index, slot);
     }
 
-    fn remove(&mut self, at: usize) {
-        let slot = self.slots.remove(at);
+    fn remove(&mut self, index: usize) {
+        let slot = self.slots.remove(index);
         let (key, payload) = self.entry(slot);
         self.garbage += key.len() + payload.map_or(0, <[u8]>::len);
     }
 
     /// Replaces an entry's payload in place. Returns false if the new payload is larger.
-    fn overwrite(&mut self, at: usize, payload: Option<&[u8]>) -> bool {
-        let slot = self.slots[at];
-        let room = self.payload(slot).map_or(0, <[u8]>::len);
+    fn overwrite(&mut self, index: usize, payload: Option<&[u8]>) -> bool {
+        let slot = self.slots[index];
+        let old_len = self.payload(slot).map_or(0, <[u8]>::len);
         let bytes = payload.unwrap_or_default();
-        if bytes.len() > room {
+        if bytes.len() > old_len {
             return false;
         }
         let start = slot.start as usize + usize::from(slot.key);
         self.records[start..start + bytes.len()].copy_from_slice(bytes);
-        self.slots[at].payload = payload.map_or(NO_PAYLOAD, |_| bytes.len() as u32);
-        self.garbage += room - bytes.len();
+        self.slots[index].payload = payload.map_or(NO_PAYLOAD, |_| bytes.len() as u32);
+        self.garbage += old_len - bytes.len();
         true
     }
 
     /// Copies a range of entries into a new page without garbage.
-    fn part(&self, slots: Range<usize>) -> Page {
-        let mut part = Page::with_room(0, self.slots.len());
+    fn copy_range(&self, slots: Range<usize>) -> Page {
+        let mut part = Page::with_capacity(0, self.slots.len());
         for slot in &self.slots[slots] {
             part.insert(part.slots.len(), self.entry(*slot));
         }
@@ -176,7 +176,7 @@ impl Page {
 struct DirectoryEntry {
     /// The lower fence key. All keys of earlier pages are below it, and no key of this page is, except in the first
     /// page.
-    from: Slice,
+    fence_key: Slice,
     /// The page, shared copy-on-write with clones of the map.
     page: Arc<Page>,
 }
@@ -206,17 +206,17 @@ impl SortedMap {
     }
 
     pub(crate) fn first_key(&self) -> Option<&[u8]> {
-        self.pages.first().map(|listed| listed.page.first_key())
+        self.pages.first().map(|directory_entry| directory_entry.page.first_key())
     }
 
     pub(crate) fn last_key(&self) -> Option<&[u8]> {
-        self.pages.last().map(|listed| listed.page.last_key())
+        self.pages.last().map(|directory_entry| directory_entry.page.last_key())
     }
 
     /// Returns `None` if the key is absent, and `Some(None)` if it has no payload.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let DirectoryEntry { page, .. } = self.pages.get(self.page_of(key))?;
-        page.find(key).ok().map(|at| page.payload(page.slots[at]))
+        page.find(key).ok().map(|index| page.payload(page.slots[index]))
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
@@ -224,60 +224,60 @@ impl SortedMap {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Entry<'_>> {
-        self.pages.iter().flat_map(|listed| listed.page.entries())
+        self.pages.iter().flat_map(|directory_entry| directory_entry.page.entries())
     }
 
     /// Splits the entries into at most `count` consecutive parts of similar size.
     pub(crate) fn parts(&self, count: usize) -> impl Iterator<Item = impl Iterator<Item = Entry<'_>>> {
         let pages = self.pages.len().div_ceil(count.max(1)).max(1);
-        self.pages.chunks(pages).map(|part| part.iter().flat_map(|listed| listed.page.entries()))
+        self.pages.chunks(pages).map(|part| part.iter().flat_map(|directory_entry| directory_entry.page.entries()))
     }
 
     /// Inserts or replaces an entry. The key must be at most `u16::MAX` bytes long, and the payload at most
     /// [`MAX_PAYLOAD`].
     pub(crate) fn set(&mut self, key: &[u8], payload: Option<&[u8]>) {
-        let (at, place) = self.locate(key);
-        let place = match place {
-            Ok(slot) if self.change(at, |page| page.overwrite(slot, payload)) => return,
+        let (page_index, slot_index) = self.locate(key);
+        let slot_index = match slot_index {
+            Ok(slot) if self.change(page_index, |page| page.overwrite(slot, payload)) => return,
             Ok(slot) => {
-                self.remove_at(at, slot);
+                self.remove_at(page_index, slot);
                 return self.set(key, payload);
             }
-            Err(place) => place,
+            Err(slot_index) => slot_index,
         };
         let record = key.len() + payload.map_or(0, <[u8]>::len);
-        let (at, place) = match self.pages.get(at).map(|listed| &listed.page) {
+        let (page_index, slot_index) = match self.pages.get(page_index).map(|directory_entry| &directory_entry.page) {
             None => {
                 // Most transactions are small, so the first page starts empty and grows on demand.
                 self.insert_page(0, Slice::new(key), Page::default());
                 (0, 0)
             }
-            Some(page) if page.fits(record) => (at, place),
-            Some(page) if place == page.slots.len() => {
-                let next = Page::with_room(record, page.slots.len());
-                self.insert_page(at + 1, Slice::new(key), next);
-                (at + 1, 0)
+            Some(page) if page.fits(record) => (page_index, slot_index),
+            Some(page) if slot_index == page.slots.len() => {
+                let next = Page::with_capacity(record, page.slots.len());
+                self.insert_page(page_index + 1, Slice::new(key), next);
+                (page_index + 1, 0)
             }
             Some(page) if page.slots.len() == 1 => {
                 // Insert a new page before the single-record page, so that its record is not copied.
-                let only = Slice::new(page.first_key());
-                let from = mem::replace(&mut self.pages[at].from, only);
-                self.insert_page(at, from, Page::with_room(record, 0));
-                (at, 0)
+                let existing_key = Slice::new(page.first_key());
+                let from = mem::replace(&mut self.pages[page_index].fence_key, existing_key);
+                self.insert_page(page_index, from, Page::with_capacity(record, 0));
+                (page_index, 0)
             }
             Some(_) => {
-                self.split(at);
+                self.split(page_index);
                 return self.set(key, payload);
             }
         };
-        self.change(at, |page| page.insert(place, (key, payload)));
+        self.change(page_index, |page| page.insert(slot_index, (key, payload)));
         self.len += 1;
     }
 
     /// Removes a key.
     pub(crate) fn remove(&mut self, key: &[u8]) {
-        if let (at, Ok(slot)) = self.locate(key) {
-            self.remove_at(at, slot);
+        if let (index, Ok(slot)) = self.locate(key) {
+            self.remove_at(index, slot);
         }
     }
 
@@ -286,60 +286,64 @@ impl SortedMap {
         let next = self.pages.get(self.last + 1);
         if let Some(DirectoryEntry { page, .. }) = self.pages.get(self.last)
             && page.last_key() < key
-            && next.is_none_or(|next| key < next.from.as_ref())
+            && next.is_none_or(|next| key < next.fence_key.as_ref())
         {
             return (self.last, Err(page.slots.len()));
         }
-        let at = self.page_of(key);
-        (at, self.pages.get(at).map_or(Err(0), |listed| listed.page.find(key)))
+        let page_index = self.page_of(key);
+        (page_index, self.pages.get(page_index).map_or(Err(0), |directory_entry| directory_entry.page.find(key)))
     }
 
     fn page_of(&self, key: &[u8]) -> usize {
-        self.pages.partition_point(|listed| listed.from.as_ref() <= key).saturating_sub(1)
+        self.pages.partition_point(|directory_entry| directory_entry.fence_key.as_ref() <= key).saturating_sub(1)
     }
 
-    fn change<R>(&mut self, at: usize, change: impl FnOnce(&mut Page) -> R) -> R {
+    fn change<R>(&mut self, page_index: usize, change: impl FnOnce(&mut Page) -> R) -> R {
         // Recompute the size, because copy-on-write may shrink the page.
-        self.bytes -= self.pages[at].page.bytes();
-        let page = Arc::make_mut(&mut self.pages[at].page);
+        self.bytes -= self.pages[page_index].page.bytes();
+        let page = Arc::make_mut(&mut self.pages[page_index].page);
         let result = change(page);
         self.bytes += page.bytes();
-        self.last = at;
+        self.last = page_index;
         result
     }
 
-    fn remove_at(&mut self, at: usize, slot: usize) {
-        self.change(at, |page| page.remove(slot));
+    fn remove_at(&mut self, page_index: usize, slot: usize) {
+        self.change(page_index, |page| page.remove(slot));
         self.len -= 1;
-        if self.pages[at].page.slots.is_empty() {
-            self.bytes -= self.pages.remove(at).page.bytes();
+        if self.pages[page_index].page.slots.is_empty() {
+            self.bytes -= self.pages.remove(page_index).page.bytes();
         }
     }
 
-    fn insert_page(&mut self, at: usize, from: Slice, page: Page) {
+    fn insert_page(&mut self, page_index: usize, fence_key: Slice, page: Page) {
         self.bytes += page.bytes();
-        self.pages.insert(at, DirectoryEntry { from, page: Arc::new(page) });
+        self.pages.insert(page_index, DirectoryEntry { fence_key, page: Arc::new(page) });
     }
 
     /// Splits a page with at least two slots in half, or only compacts it if more than half of it is garbage.
-    fn split(&mut self, at: usize) {
-        let DirectoryEntry { from, page } = self.pages.remove(at);
+    fn split(&mut self, page_index: usize) {
+        let DirectoryEntry { fence_key, page } = self.pages.remove(page_index);
         self.bytes -= page.bytes();
         let end = page.slots.len();
         let middle = if page.garbage > page.records.len() / 2 { end } else { end / 2 };
-        self.insert_page(at, from, page.part(0..middle));
+        self.insert_page(page_index, fence_key, page.copy_range(0..middle));
         if middle < end {
-            let from = Slice::new(page.key(page.slots[middle]));
-            self.insert_page(at + 1, from, page.part(middle..end));
+            let fence_key = Slice::new(page.key(page.slots[middle]));
+            self.insert_page(page_index + 1, fence_key, page.copy_range(middle..end));
         }
     }
 
     /// Returns the position of the first entry at or after `key`, or strictly after it if `after` is true.
     fn position(&self, key: &[u8], after: bool) -> Position {
-        let at = self.page_of(key);
-        let Some(DirectoryEntry { page, .. }) = self.pages.get(at) else { return Position::default() };
+        let page_index = self.page_of(key);
+        let Some(DirectoryEntry { page, .. }) = self.pages.get(page_index) else { return Position::default() };
         let slot = page.find(key).map_or_else(|slot| slot, |slot| slot + usize::from(after));
-        if slot < page.slots.len() { Position { page: at, slot } } else { Position { page: at + 1, slot: 0 } }
+        if slot < page.slots.len() {
+            Position { page: page_index, slot }
+        } else {
+            Position { page: page_index + 1, slot: 0 }
+        }
     }
 }
 
@@ -373,9 +377,9 @@ impl Cursor {
         Cursor { map, from, to }
     }
 
-    fn entry(&self, at: Position) -> Option<(Slice, Option<Slice>)> {
-        let DirectoryEntry { page, .. } = self.map.pages.get(at.page)?;
-        let (key, payload) = page.entry(*page.slots.get(at.slot)?);
+    fn entry(&self, position: Position) -> Option<(Slice, Option<Slice>)> {
+        let DirectoryEntry { page, .. } = self.map.pages.get(position.page)?;
+        let (key, payload) = page.entry(*page.slots.get(position.slot)?);
         Some((Slice::new(key), payload.map(Slice::new)))
     }
 }

@@ -9,7 +9,7 @@
 
 use std::borrow::Cow;
 
-const MARK: [u8; 6] = [0xff; 6];
+const PLACEHOLDER_PREFIX: [u8; 6] = [0xff; 6];
 
 /// Returns the placeholder for a key that becomes `[head][timestamp: 8 bytes, big endian][tail]` at commit. The writing
 /// transaction cannot read it under its final key.
@@ -17,12 +17,12 @@ pub fn stamped_key<const HEAD: usize>(head: [u8; HEAD], tail: &[u8]) -> Vec<u8> 
     const { assert!(HEAD <= u8::MAX as usize) };
     // The trailing byte pads the placeholder to the final length, so that an oversized key is rejected before the
     // commit.
-    [&MARK[..], &[HEAD as u8], &head, tail, &[0]].concat()
+    [&PLACEHOLDER_PREFIX[..], &[HEAD as u8], &head, tail, &[0]].concat()
 }
 
 /// Returns the final form of a key, substituting the commit timestamp if it is a placeholder.
 pub(super) fn finalize_key(key: &[u8], timestamp: u64) -> Cow<'_, [u8]> {
-    let parts = match key.strip_prefix(&MARK) {
+    let parts = match key.strip_prefix(&PLACEHOLDER_PREFIX) {
         Some([head, rest @ .., _]) => rest.split_at_checked(usize::from(*head)),
         _ => None,
     };

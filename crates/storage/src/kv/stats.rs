@@ -29,7 +29,7 @@ pub struct FragmentSize {
     /// The size of the rows in bytes.
     pub bytes: u64,
     /// The timestamp of the last commit that wrote to the fragment. Read it *after* taking a snapshot.
-    pub modifications: u64,
+    pub last_commit: u64,
 }
 
 /// The sizes of all fragments of a store.
@@ -53,11 +53,11 @@ impl Sizes {
             return;
         }
         let mut map = self.by_fragment.write();
-        for (at, delta) in deltas {
-            let (size, dirty) = map.entry(*at).or_default();
+        for (key, delta) in deltas {
+            let (size, dirty) = map.entry(*key).or_default();
             size.rows = size.rows.saturating_add_signed(delta.rows);
             size.bytes = size.bytes.saturating_add_signed(delta.bytes);
-            size.modifications = timestamp;
+            size.last_commit = timestamp;
             *dirty = true;
         }
     }
@@ -66,7 +66,7 @@ impl Sizes {
     pub(crate) fn reset(&self, space: u32, fragment: u32, timestamp: u64) {
         self.by_fragment
             .write()
-            .insert((space, fragment), (FragmentSize { modifications: timestamp, ..FragmentSize::default() }, true));
+            .insert((space, fragment), (FragmentSize { last_commit: timestamp, ..FragmentSize::default() }, true));
     }
 
     /// Returns the sizes that have changed since the last call and need to be saved.
@@ -74,9 +74,9 @@ impl Sizes {
         let mut map = self.by_fragment.write();
         map.iter_mut()
             .filter(|(_, (_, dirty))| *dirty)
-            .map(|(at, (size, dirty))| {
+            .map(|(key, (size, dirty))| {
                 *dirty = false;
-                (*at, *size)
+                (*key, *size)
             })
             .collect()
     }

@@ -14,7 +14,7 @@
 
 use super::bulk;
 use super::commit::Committer;
-use super::error::{io_error, panic_text, tree_error};
+use super::error::{io_error, lsm_error, panic_text};
 use super::journal;
 use super::locks::LockTable;
 use super::options::StoreOptions;
@@ -43,8 +43,8 @@ use std::time::Duration;
 const FORMAT: &str = "atoll-storage 1\n";
 
 /// The number of retries, and the delay between them, when the data directory is locked.
-const LOCK_TRIES: usize = 10;
-const LOCK_PAUSE: Duration = Duration::from_millis(30);
+const LOCK_RETRIES: usize = 10;
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(30);
 /// The key of the clock lease in the metadata keyspace.
 pub(crate) const CLOCK_KEY: &[u8] = b"clock";
 /// The key of the latest epoch in the metadata keyspace.
@@ -82,7 +82,7 @@ pub(crate) struct Published {
 /// The state shared by transactions, the committer and the store's handle.
 pub(crate) struct Shared {
     pub(crate) db: Database,
-    pub(crate) own: Keyspace,
+    pub(crate) metadata: Keyspace,
     /// Records of prepared transactions.
     pub(crate) records: Keyspace,
     pub(crate) dir: PathBuf,
@@ -119,7 +119,7 @@ impl Shared {
             .keyspace(&keyspace_name(name), || {
                 KeyspaceCreateOptions::default().max_memtable_size(options.memtable_bytes)
             })
-            .map_err(|e| tree_error("opening site in", &self.dir, &e))?;
+            .map_err(|e| lsm_error("opening site in", &self.dir, &e))?;
         let space = Arc::new(Space { index: spaces.len() as u32, name: name.to_string(), keyspace });
         self.load_sizes(&space)?;
         spaces.push(space.clone());
@@ -128,9 +128,9 @@ impl Shared {
 
     fn load_sizes(&self, space: &Space) -> Result<()> {
         let prefix = size_prefix(&space.name);
-        let opened = self.published.load().timestamp;
-        for entry in self.own.prefix(&prefix) {
-            let (key, value) = entry.into_inner().map_err(|e| tree_error("reading", &self.dir, &e))?;
+        let opened_at = self.published.load().timestamp;
+        for entry in self.metadata.prefix(&prefix) {
+            let (key, value) = entry.into_inner().map_err(|e| lsm_error("reading", &self.dir, &e))?;
             let (Some(fragment), Some((rows, bytes))) = (
                 key.get(prefix.len()..).and_then(|b| b.try_into().ok()).map(u32::from_be_bytes),
                 value.split_at_checked(8).and_then(|(r, b)| Some((r.try_into().ok()?, b.try_into().ok()?))),
@@ -141,7 +141,7 @@ impl Shared {
             let size = FragmentSize {
                 rows: u64::from_le_bytes(rows),
                 bytes: u64::from_le_bytes(bytes),
-                modifications: opened,
+                last_commit: opened_at,
             };
             self.sizes.load(space.index, fragment, size);
         }
@@ -153,7 +153,7 @@ impl Shared {
 pub struct Store {
     shared: Arc<Shared>,
     /// The timestamp of the first snapshot after opening.
-    opened: u64,
+    opened_at: u64,
     committer: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -171,19 +171,19 @@ impl Store {
         let lsm = dir.join("lsm");
         journal::check(&lsm)?;
         // A damaged file can trigger assertions in the LSM engine's recovery code.
-        let (db, own, records) =
-            catch_unwind(AssertUnwindSafe(|| open_tree(&lsm, &options))).unwrap_or_else(|payload| {
+        let (db, metadata, records) =
+            catch_unwind(AssertUnwindSafe(|| open_lsm(&lsm, &options))).unwrap_or_else(|payload| {
                 let text = panic_text(payload.as_ref());
                 Err(Error::new(ErrorKind::DataCorrupted, format!("opening {}: {text}", lsm.display()))
                     .hint("A file in this directory is damaged or missing. Restore the directory from a backup."))
             })?;
-        let (clock, epoch) = (read_u64(&own, CLOCK_KEY, &lsm)?, read_u64(&own, EPOCH_KEY, &lsm)?);
-        bulk::recover(&db, &own).map_err(|e| tree_error("undoing an unfinished load in", &lsm, &e))?;
+        let (clock, epoch) = (read_u64(&metadata, CLOCK_KEY, &lsm)?, read_u64(&metadata, EPOCH_KEY, &lsm)?);
+        bulk::recover(&db, &metadata).map_err(|e| lsm_error("undoing an unfinished load in", &lsm, &e))?;
         let mut committer = Committer::new(clock, epoch);
         let shared = Arc::new(Shared {
             published: ArcSwap::from_pointee(Published { timestamp: committer.now(), snapshot: db.snapshot() }),
             db,
-            own,
+            metadata,
             records,
             dir,
             options,
@@ -200,7 +200,7 @@ impl Store {
         let prepared = record::load(&shared)?;
         shared.prepared.lock().extend(prepared.iter().map(|(name, txn)| (name.clone(), PreparedSummary::of(txn))));
         committer.resume(prepared);
-        let opened = committer.now();
+        let opened_at = committer.now();
         let thread = std::thread::Builder::new()
             .name("atoll-commit".into())
             .spawn({
@@ -208,7 +208,7 @@ impl Store {
                 move || committer.run(&shared)
             })
             .map_err(|e| Error::new(ErrorKind::Io, format!("could not start the committer thread: {e}")))?;
-        Ok(Store { shared, opened, committer: Mutex::new(Some(thread)) })
+        Ok(Store { shared, opened_at, committer: Mutex::new(Some(thread)) })
     }
 
     /// Returns the key space of a site, creating it on first use.
@@ -226,13 +226,13 @@ impl Store {
 
     /// Returns the name of each prepared transaction and its prepare time in microseconds since the Unix epoch.
     pub fn prepared(&self) -> Vec<(Arc<str>, u64)> {
-        self.shared.prepared.lock().iter().map(|(name, listed)| (name.clone(), listed.since)).collect()
+        self.shared.prepared.lock().iter().map(|(name, summary)| (name.clone(), summary.prepared_at)).collect()
     }
 
     /// Returns the fragments that prepared transactions have written. Their contents can change without any new
     /// transaction.
     pub fn in_doubt_fragments(&self) -> BTreeSet<u32> {
-        self.shared.prepared.lock().values().flat_map(|listed| listed.fragments.iter().copied()).collect()
+        self.shared.prepared.lock().values().flat_map(|summary| summary.fragments.iter().copied()).collect()
     }
 
     /// Commits or rolls back a prepared transaction on behalf of `epoch`. The result is durable and visible on return.
@@ -257,7 +257,7 @@ impl Store {
     /// `CoordinatorChanged` if a newer epoch has begun, `Io` if writes are rejected, or `StatementCompletionUnknown`,
     /// after which the caller should retry.
     pub async fn admit(&self, epoch: u64) -> Result<()> {
-        self.shared.execute_standalone(Task::Admit, epoch).await.map(drop)
+        self.shared.execute_standalone(Task::BeginEpoch, epoch).await.map(drop)
     }
 
     /// Returns the timestamp up to which commits are visible.
@@ -273,7 +273,7 @@ impl Store {
     /// Returns a timestamp since which a replica has not changed. It is never earlier than the opening of the store,
     /// because a crash may have lost the record of the last change.
     pub fn fragment_version(&self, space: &Space, fragment: u32) -> u64 {
-        self.fragment_size(space, fragment).modifications.max(self.opened)
+        self.fragment_size(space, fragment).last_commit.max(self.opened_at)
     }
 
     /// Deletes all keys with `prefix` on behalf of `epoch`. Works in chunks so that other commits can interleave. The
@@ -317,7 +317,7 @@ impl Store {
     /// # Errors
     /// `Io`.
     pub fn disk_bytes(&self) -> Result<u64> {
-        self.shared.db.disk_space().map_err(|e| tree_error("measuring", &self.shared.dir, &e))
+        self.shared.db.disk_space().map_err(|e| lsm_error("measuring", &self.shared.dir, &e))
     }
 
     /// Returns true if the free disk space is below the reserve, so that ordinary commits fail with `DiskFull`.
@@ -383,10 +383,10 @@ fn lock(dir: &Path) -> Result<File> {
         .map_err(|e| io_error("opening", &path, &e))?;
     // Retry briefly to rule out transient holders. A child being forked elsewhere in this process holds a copy of an
     // old descriptor until it calls exec, and a previous server may be about to exit.
-    let mut retries_left = LOCK_TRIES;
+    let mut retries_left = LOCK_RETRIES;
     let mut locked = file.try_lock();
     while retries_left > 0 && matches!(locked, Err(fs::TryLockError::WouldBlock)) {
-        std::thread::sleep(LOCK_PAUSE);
+        std::thread::sleep(LOCK_RETRY_DELAY);
         retries_left -= 1;
         locked = file.try_lock();
     }
@@ -432,13 +432,13 @@ fn create_private(dir: &Path) -> std::io::Result<()> {
 fn check_format(dir: &Path) -> Result<()> {
     let path = dir.join("FORMAT");
     match fs::read_to_string(&path) {
-        Ok(found) if found == FORMAT => Ok(()),
-        Ok(found) if found.starts_with("atoll-storage ") => Err(Error::new(
+        Ok(contents) if contents == FORMAT => Ok(()),
+        Ok(contents) if contents.starts_with("atoll-storage ") => Err(Error::new(
             ErrorKind::NotSupported,
             format!(
                 "{}: format {:?} is not supported by this version of Atoll (expected {FORMAT:?})",
                 path.display(),
-                found
+                contents
             ),
         )),
         Ok(_) => Err(Error::new(ErrorKind::DataCorrupted, format!("{}: not an Atoll format file", path.display()))),
@@ -460,8 +460,8 @@ fn check_format(dir: &Path) -> Result<()> {
 }
 
 /// Reads an integer from the metadata keyspace, or 0 if it is absent.
-fn read_u64(own: &Keyspace, key: &[u8], lsm: &Path) -> Result<u64> {
-    let Some(bytes) = own.get(key).map_err(|e| tree_error("reading", lsm, &e))? else { return Ok(0) };
+fn read_u64(metadata: &Keyspace, key: &[u8], lsm: &Path) -> Result<u64> {
+    let Some(bytes) = metadata.get(key).map_err(|e| lsm_error("reading", lsm, &e))? else { return Ok(0) };
     let number = bytes.as_ref().try_into().map_err(|_| {
         let name = key.escape_ascii();
         Error::new(ErrorKind::DataCorrupted, format!("the record \"{name}\" in {} is malformed", lsm.display()))
@@ -469,20 +469,21 @@ fn read_u64(own: &Keyspace, key: &[u8], lsm: &Path) -> Result<u64> {
     Ok(u64::from_le_bytes(number))
 }
 
-fn open_tree(lsm: &Path, options: &StoreOptions) -> Result<(Database, Keyspace, Keyspace)> {
-    let opening = |e| tree_error("opening", lsm, &e);
+fn open_lsm(lsm: &Path, options: &StoreOptions) -> Result<(Database, Keyspace, Keyspace)> {
+    let open_error = |e| lsm_error("opening", lsm, &e);
     let db = Database::builder(lsm)
         .cache_size(options.cache_bytes)
         .worker_threads(options.workers.max(1))
         .max_journaling_size(options.journal_bytes.max(64 << 20))
         .manual_journal_persist(true)
         .open()
-        .map_err(opening)?;
-    let own = db.keyspace("atoll", || KeyspaceCreateOptions::default().max_memtable_size(1 << 20)).map_err(opening)?;
+        .map_err(open_error)?;
+    let metadata =
+        db.keyspace("atoll", || KeyspaceCreateOptions::default().max_memtable_size(1 << 20)).map_err(open_error)?;
     let records = db
         .keyspace("prepared", || KeyspaceCreateOptions::default().max_memtable_size(options.memtable_bytes))
-        .map_err(opening)?;
-    Ok((db, own, records))
+        .map_err(open_error)?;
+    Ok((db, metadata, records))
 }
 
 impl Published {
@@ -492,6 +493,6 @@ impl Published {
         if key.len() > MAX_KEY {
             return Ok(None);
         }
-        self.snapshot.get(&space.keyspace, key).map_err(|e| tree_error("reading", space.keyspace.path(), &e))
+        self.snapshot.get(&space.keyspace, key).map_err(|e| lsm_error("reading", space.keyspace.path(), &e))
     }
 }

@@ -8,14 +8,14 @@
 //! caller re-evaluates its statement on the latest version. `Serializable` also validates the read set
 //! ([`super::reads`]).
 
-use super::error::tree_error;
+use super::error::lsm_error;
 use super::locks::{LockMode, LockOwner, LockWait, finished_error};
 use super::prepared::check_name;
 use super::reads::ReadSet;
 use super::request::{Request, Task};
 use super::scan::{Scan, lower_bound, upper_bound};
 use super::store::{Published, Shared, Space};
-use super::writes::{Part, WriteSet};
+use super::writes::{SiteWriteSet, WriteSet};
 use atoll_model::{Error, ErrorKind, Result};
 use fjall::{Readable, Slice};
 use parking_lot::{Mutex, MutexGuard};
@@ -75,7 +75,7 @@ impl StoredValue {
         Ok(StoredValue { bytes, start: 8 })
     }
 
-    pub(crate) fn own(bytes: Slice) -> StoredValue {
+    pub(crate) fn uncommitted(bytes: Slice) -> StoredValue {
         StoredValue { bytes, start: 0 }
     }
 
@@ -109,7 +109,7 @@ struct State {
 pub struct View {
     space: Arc<Space>,
     snapshot: Arc<Published>,
-    own: Option<Part>,
+    own_writes: Option<SiteWriteSet>,
     reads: Option<Arc<Mutex<ReadSet>>>,
 }
 
@@ -119,11 +119,11 @@ impl View {
     /// # Errors
     /// `DataCorrupted`, `Io`.
     pub fn get(&self, key: &[u8]) -> Result<Option<StoredValue>> {
-        if let Some(own) = self.own.as_ref().map_or(Ok(None), |own| own.get(key))? {
-            return Ok(own.map(StoredValue::own));
+        if let Some(own_writes) = self.own_writes.as_ref().map_or(Ok(None), |own_writes| own_writes.get(key))? {
+            return Ok(own_writes.map(StoredValue::uncommitted));
         }
         if let Some(reads) = &self.reads {
-            reads.lock().key(&self.space, key);
+            reads.lock().record_key(&self.space, key);
         }
         self.snapshot.read(&self.space, key)?.map(|bytes| StoredValue::committed(bytes, &self.space)).transpose()
     }
@@ -135,13 +135,13 @@ impl View {
 
     /// Returns true if the view includes writes of the transaction.
     pub fn has_own_writes(&self) -> bool {
-        self.own.is_some()
+        self.own_writes.is_some()
     }
 
     /// Adds a range to the read set without reading it.
     pub(crate) fn record_range_read(&self, lower: Bound<Slice>, upper: Bound<Slice>) {
         if let Some(reads) = &self.reads {
-            reads.lock().range(&self.space, (lower, upper));
+            reads.lock().record_range(&self.space, (lower, upper));
         }
     }
 
@@ -149,7 +149,7 @@ impl View {
     pub fn scan(&self, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Scan {
         let (lower, upper) = (lower_bound(lower), upper_bound(upper));
         self.record_range_read(lower.clone(), upper.clone());
-        Scan::new(&self.space, &self.snapshot, self.own.as_ref(), lower, upper, reverse)
+        Scan::new(&self.space, &self.snapshot, self.own_writes.as_ref(), lower, upper, reverse)
     }
 }
 
@@ -163,8 +163,8 @@ pub struct Txn {
 
 impl Txn {
     pub(crate) fn new(shared: Arc<Shared>, options: TxnOptions) -> Txn {
-        let validated = options.isolation == Isolation::Serializable && !options.read_only;
-        if validated {
+        let tracks_reads = options.isolation == Isolation::Serializable && !options.read_only;
+        if tracks_reads {
             shared.serializable.fetch_add(1, Ordering::SeqCst);
             // Pairs with the fence in the committer, so that the count is visible before the snapshot is taken.
             fence(Ordering::SeqCst);
@@ -175,7 +175,7 @@ impl Txn {
             state: Mutex::new(State {
                 snapshot,
                 writes: WriteSet::default(),
-                reads: validated.then(Arc::default),
+                reads: tracks_reads.then(Arc::default),
                 durable: options.synchronous_commit,
                 uses_reserve: false,
                 finished: false,
@@ -220,11 +220,11 @@ impl Txn {
     pub fn get(&self, space: &Space, key: &[u8]) -> Result<Option<StoredValue>> {
         let snapshot = {
             let state = self.state.lock();
-            if let Some(own) = state.writes.get(space, key)? {
-                return Ok(own.map(StoredValue::own));
+            if let Some(own_writes) = state.writes.get(space, key)? {
+                return Ok(own_writes.map(StoredValue::uncommitted));
             }
             if let Some(reads) = &state.reads {
-                reads.lock().key(space, key);
+                reads.lock().record_key(space, key);
             }
             state.snapshot.clone()
         };
@@ -239,11 +239,11 @@ impl Txn {
     pub fn latest(&self, space: &Space, key: &[u8]) -> Result<Option<StoredValue>> {
         {
             let state = self.state.lock();
-            if let Some(own) = state.writes.get(space, key)? {
-                return Ok(own.map(StoredValue::own));
+            if let Some(own_writes) = state.writes.get(space, key)? {
+                return Ok(own_writes.map(StoredValue::uncommitted));
             }
             if let Some(reads) = &state.reads {
-                reads.lock().key(space, key);
+                reads.lock().record_key(space, key);
             }
         }
         let newest = self.shared.published.load_full();
@@ -261,8 +261,12 @@ impl Txn {
         if snapshot.timestamp == newest.timestamp {
             return Ok(false);
         }
-        let version = |at: &Published| -> Result<Option<u64>> {
-            Ok(at.read(space, key)?.map(|b| StoredValue::committed(b, space)).transpose()?.and_then(|s| s.timestamp()))
+        let version = |published: &Published| -> Result<Option<u64>> {
+            Ok(published
+                .read(space, key)?
+                .map(|b| StoredValue::committed(b, space))
+                .transpose()?
+                .and_then(|s| s.timestamp()))
         };
         let changed = version(&snapshot)? != version(&newest)?;
         if changed && self.options.isolation != Isolation::ReadCommitted {
@@ -281,7 +285,7 @@ impl Txn {
         View {
             space: space.clone(),
             snapshot: state.snapshot.clone(),
-            own: state.writes.of(space).cloned(),
+            own_writes: state.writes.for_site(space).cloned(),
             reads: state.reads.clone(),
         }
     }
@@ -290,8 +294,8 @@ impl Txn {
     /// reads. The caller must hold a lock that excludes all other writers.
     pub fn newest_view(&self, space: &Arc<Space>) -> View {
         let snapshot = self.shared.published.load_full();
-        let own = self.state.lock().writes.of(space).cloned();
-        View { space: space.clone(), snapshot, own, reads: None }
+        let own_writes = self.state.lock().writes.for_site(space).cloned();
+        View { space: space.clone(), snapshot, own_writes, reads: None }
     }
 
     /// Scans a range in key order, including the transaction's own earlier writes. Later writes are not reflected.
@@ -309,7 +313,7 @@ impl Txn {
         snapshot
             .snapshot
             .range(&space.keyspace, (from, Bound::Unbounded))
-            .map(move |entry| entry.key().map_err(|e| tree_error("reading", space.keyspace.path(), &e)))
+            .map(move |entry| entry.key().map_err(|e| lsm_error("reading", space.keyspace.path(), &e)))
     }
 
     /// Acquires a lock that is held until the transaction ends. `lock_space` is a caller-defined namespace for the key.
@@ -318,9 +322,9 @@ impl Txn {
     /// # Errors
     /// `LockTimeout` or `Deadlock`. `OutOfMemory` if the transaction holds too many locks. `CoordinatorChanged` if its
     /// epoch has ended, in which case it has lost its locks and cannot commit.
-    pub async fn lock(&self, locks: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<bool> {
+    pub async fn lock(&self, lock_space: u64, key: &[u8], mode: LockMode, wait: LockWait) -> Result<bool> {
         self.check_locks()?;
-        self.locks.lock(locks, key, mode, wait).await
+        self.locks.lock(lock_space, key, mode, wait).await
     }
 
     /// Acquires exclusive locks on many keys, which must be sorted and distinct. Equivalent to calling [`Txn::lock`]
@@ -328,14 +332,14 @@ impl Txn {
     ///
     /// # Errors
     /// As `lock`.
-    pub async fn lock_run(&self, locks: u64, keys: &[&[u8]], wait: LockWait) -> Result<bool> {
+    pub async fn lock_run(&self, lock_space: u64, keys: &[&[u8]], wait: LockWait) -> Result<bool> {
         self.check_locks()?;
-        self.locks.lock_run(locks, keys, wait).await
+        self.locks.lock_run(lock_space, keys, wait).await
     }
 
     fn check_locks(&self) -> Result<()> {
         let (bytes, limit) = (self.locks.bytes(), self.shared.options.transaction_bytes);
-        if bytes > limit / 4 && self.state.lock().writes.has_load() {
+        if bytes > limit / 4 && self.state.lock().writes.has_bulk_load() {
             self.locks.escalate();
         }
         if bytes <= limit {
@@ -349,7 +353,7 @@ impl Txn {
     ///
     /// # Errors
     /// `Io`.
-    pub fn wrote(&self, space: &Space, key: &[u8]) -> Result<bool> {
+    pub fn has_written(&self, space: &Space, key: &[u8]) -> Result<bool> {
         Ok(self.state.lock().writes.get(space, key)?.is_some())
     }
 
@@ -400,8 +404,8 @@ impl Txn {
     }
 
     /// Records the change in a fragment's row count and size caused by this transaction's writes.
-    pub fn count(&self, space: &Space, fragment: u32, rows: i64, bytes: i64) {
-        self.state.lock().writes.count(space, fragment, rows, bytes);
+    pub fn record_size_change(&self, space: &Space, fragment: u32, rows: i64, bytes: i64) {
+        self.state.lock().writes.record_size_change(space, fragment, rows, bytes);
     }
 
     /// Creates a savepoint.
@@ -459,14 +463,14 @@ impl Txn {
     }
 
     async fn end(&self, task: Task) -> Result<u64> {
-        let prepares = matches!(task, Task::Prepare(_));
+        let is_prepare = matches!(task, Task::Prepare(_));
         let (writes, reads, durable, uses_reserve) = {
             let mut state = self.state.lock();
             if state.finished {
                 return Err(finished_error());
             }
             state.finished = true;
-            if state.writes.is_empty() && (!prepares || self.locks.is_empty() && state.reads.is_none()) {
+            if state.writes.is_empty() && (!is_prepare || self.locks.is_empty() && state.reads.is_none()) {
                 let timestamp = state.snapshot.timestamp;
                 drop(state);
                 self.locks.release_all();
@@ -480,7 +484,7 @@ impl Txn {
                 state.uses_reserve,
             )
         };
-        if prepares {
+        if is_prepare {
             self.locks.seal();
         }
         // If this future and the transaction are dropped before the committer handles the request, the history needed

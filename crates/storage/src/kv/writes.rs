@@ -3,12 +3,12 @@
 //! Invariant: `rollback_to` restores the state at the time that the savepoint was created. An undo log is maintained
 //! only while a savepoint exists, so other transactions pay nothing for it.
 //!
-//! Once a transaction has used an eighth of its memory limit, its new keys go to a bulk-load buffer ([`Load`]), which
+//! Once a transaction has used an eighth of its memory limit, its new keys go to a bulk-load buffer ([`BulkLoadBuffer`]), which
 //! spills to disk whenever it reaches a quarter of the limit. Changes to committed keys stay in memory because they
 //! must be committed in one batch.
 
 use super::error::io_error;
-use super::load::Load;
+use super::load::BulkLoadBuffer;
 use super::sorted::{MAX_PAYLOAD, SortedMap};
 use super::stats::Deltas;
 use super::store::{Shared, Space};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub(crate) const MAX_KEY: usize = u16::MAX as usize;
 
 struct Undo {
-    at: usize,
+    part_index: usize,
     key: Slice,
     before: Option<Option<Slice>>,
 }
@@ -42,26 +42,26 @@ struct Savepoint {
 
 /// The writes to one site.
 #[derive(Clone)]
-pub(crate) struct Part {
+pub(crate) struct SiteWriteSet {
     pub(crate) space: Arc<Space>,
     /// Maps each key to its new payload, or to `None` for a delete.
     pub(crate) map: Arc<SortedMap>,
     /// True if no key in `map` has a committed version, so that deleting the keys undoes the writes.
     pub(crate) fresh: bool,
     /// The bulk-load buffer, which holds additional new keys. An entry in `map` takes precedence.
-    pub(crate) load: Load,
+    pub(crate) bulk_load: BulkLoadBuffer,
 }
 
-impl Part {
+impl SiteWriteSet {
     fn is_empty(&self) -> bool {
-        self.map.is_empty() && self.load.is_empty()
+        self.map.is_empty() && self.bulk_load.is_empty()
     }
 
     /// Returns the transaction's write of a key: `None` if there is none, and `Some(None)` for a delete.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Option<Slice>>> {
         match self.map.get(key) {
             Some(payload) => Ok(Some(payload.map(Slice::new))),
-            None => Ok(self.load.get(key).map_err(|error| spill_read_error(&self.space, &error))?.map(Some)),
+            None => Ok(self.bulk_load.get(key).map_err(|error| spill_read_error(&self.space, &error))?.map(Some)),
         }
     }
 }
@@ -74,7 +74,7 @@ pub(crate) fn spill_read_error(space: &Space, error: &std::io::Error) -> Error {
 /// The write set of a transaction.
 #[derive(Default)]
 pub(crate) struct WriteSet {
-    parts: Vec<Part>,
+    parts: Vec<SiteWriteSet>,
     deltas: Deltas,
     undo: Vec<Undo>,
     undo_bytes: usize,
@@ -83,32 +83,32 @@ pub(crate) struct WriteSet {
 
 impl WriteSet {
     pub(crate) fn is_empty(&self) -> bool {
-        self.parts.iter().all(Part::is_empty)
+        self.parts.iter().all(SiteWriteSet::is_empty)
     }
 
     /// Returns the memory footprint in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.undo_bytes + self.sum(|part| part.map.bytes() + part.load.buffered() + part.load.indexed())
+        self.undo_bytes + self.sum(|part| part.map.bytes() + part.bulk_load.buffered() + part.bulk_load.indexed())
     }
 
-    fn bytes_without_loads(&self) -> usize {
+    fn bytes_without_bulk_loads(&self) -> usize {
         self.undo_bytes + self.sum(|part| part.map.bytes())
     }
 
-    fn sum(&self, bytes: impl Fn(&Part) -> usize) -> usize {
+    fn sum(&self, bytes: impl Fn(&SiteWriteSet) -> usize) -> usize {
         self.parts.iter().map(bytes).sum()
     }
 
     /// Returns the size of the spill files in bytes.
     pub(crate) fn spilled(&self) -> u64 {
-        self.parts.iter().map(|part| part.load.file_bytes()).sum()
+        self.parts.iter().map(|part| part.bulk_load.file_bytes()).sum()
     }
 
-    pub(crate) fn has_load(&self) -> bool {
-        self.parts.iter().any(|part| !part.load.is_empty())
+    pub(crate) fn has_bulk_load(&self) -> bool {
+        self.parts.iter().any(|part| !part.bulk_load.is_empty())
     }
 
-    pub(crate) fn parts(&self) -> &[Part] {
+    pub(crate) fn parts(&self) -> &[SiteWriteSet] {
         &self.parts
     }
 
@@ -117,13 +117,13 @@ impl WriteSet {
     }
 
     /// Returns the writes to one site, if any. A clone of the result does not reflect later writes.
-    pub(crate) fn of(&self, space: &Space) -> Option<&Part> {
+    pub(crate) fn for_site(&self, space: &Space) -> Option<&SiteWriteSet> {
         self.parts.iter().find(|part| part.space.index == space.index && !part.is_empty())
     }
 
-    /// See [`Part::get`].
+    /// See [`SiteWriteSet::get`].
     pub(crate) fn get(&self, space: &Space, key: &[u8]) -> Result<Option<Option<Slice>>> {
-        self.of(space).map_or(Ok(None), |part| part.get(key))
+        self.for_site(space).map_or(Ok(None), |part| part.get(key))
     }
 
     /// Writes or deletes a key. `fresh` means that the key has no committed version.
@@ -148,25 +148,31 @@ impl WriteSet {
             )
             .hint("Commit more often, or raise cache.transaction in the server's configuration."));
         }
-        let at = match self.parts.iter().position(|part| part.space.index == space.index) {
-            Some(at) => at,
+        let part_index = match self.parts.iter().position(|part| part.space.index == space.index) {
+            Some(part_index) => part_index,
             None => {
-                self.parts.push(Part { space: space.clone(), map: Arc::default(), fresh: true, load: Load::default() });
+                self.parts.push(SiteWriteSet {
+                    space: space.clone(),
+                    map: Arc::default(),
+                    fresh: true,
+                    bulk_load: BulkLoadBuffer::default(),
+                });
                 self.parts.len() - 1
             }
         };
         // Count only the bytes written since the last savepoint. Otherwise each savepoint would start another small
         // layer in the bulk-load buffer.
-        let is_large = self.bytes_without_loads() > self.savepoints.last().map_or(0, |mark| mark.bytes) + memory / 8;
-        let part = &mut self.parts[at];
+        let is_large = self.bytes_without_bulk_loads()
+            > self.savepoints.last().map_or(0, |savepoint| savepoint.bytes) + memory / 8;
+        let part = &mut self.parts[part_index];
         if let Some(payload) = payload.filter(|_| fresh && is_large && !part.map.contains(key)) {
-            part.load.put(key, payload);
-            return if self.sum(|part| part.load.buffered()) > memory / 4 { self.spill(shared) } else { Ok(()) };
+            part.bulk_load.put(key, payload);
+            return if self.sum(|part| part.bulk_load.buffered()) > memory / 4 { self.spill(shared) } else { Ok(()) };
         }
         part.fresh &= fresh;
         if !self.savepoints.is_empty() {
             let before = part.map.get(key).map(|payload| payload.map(Slice::new));
-            let undo = Undo { at, key: Slice::new(key), before };
+            let undo = Undo { part_index, key: Slice::new(key), before };
             self.undo_bytes += undo.bytes();
             self.undo.push(undo);
         }
@@ -176,17 +182,17 @@ impl WriteSet {
     }
 
     fn spill(&mut self, shared: &Shared) -> Result<()> {
-        let failed = |error| io_error("writing a temporary file in", &shared.dir, &error);
+        let write_error = |error| io_error("writing a temporary file in", &shared.dir, &error);
         // Leave the disk reserve free for the journal.
         let needed = shared.options.disk_reserve.saturating_add(self.bytes() as u64);
         if fs4::available_space(&shared.dir).is_ok_and(|free| free < needed) {
-            return Err(failed(std::io::ErrorKind::StorageFull.into()));
+            return Err(write_error(std::io::ErrorKind::StorageFull.into()));
         }
-        self.parts.iter_mut().try_for_each(|part| part.load.spill(&shared.dir)).map_err(failed)
+        self.parts.iter_mut().try_for_each(|part| part.bulk_load.spill(&shared.dir)).map_err(write_error)
     }
 
     /// Records a change in a fragment's size.
-    pub(crate) fn count(&mut self, space: &Space, fragment: u32, rows: i64, bytes: i64) {
+    pub(crate) fn record_size_change(&mut self, space: &Space, fragment: u32, rows: i64, bytes: i64) {
         let delta = self.deltas.entry((space.index, fragment)).or_default();
         delta.rows += rows;
         delta.bytes += bytes;
@@ -194,26 +200,26 @@ impl WriteSet {
 
     /// Creates a savepoint.
     pub(crate) fn savepoint(&mut self) -> u64 {
-        let loads: Vec<usize> = self.parts.iter_mut().map(|part| part.load.savepoint()).collect();
+        let loads: Vec<usize> = self.parts.iter_mut().map(|part| part.bulk_load.savepoint()).collect();
         if self.savepoints.last().is_none_or(|m| m.undo != self.undo.len() || m.loads != loads) {
-            let bytes = self.bytes_without_loads();
+            let bytes = self.bytes_without_bulk_loads();
             self.savepoints.push(Savepoint { undo: self.undo.len(), loads, bytes, deltas: self.deltas.clone() });
         }
         self.savepoints.len() as u64 - 1
     }
 
     /// Rolls back to a savepoint, which remains valid. An unknown savepoint is ignored.
-    pub(crate) fn rollback_to(&mut self, mark: u64) {
-        let Some(position) = usize::try_from(mark).ok().filter(|m| *m < self.savepoints.len()) else { return };
+    pub(crate) fn rollback_to(&mut self, savepoint: u64) {
+        let Some(position) = usize::try_from(savepoint).ok().filter(|m| *m < self.savepoints.len()) else { return };
         self.savepoints.truncate(position + 1);
         let Savepoint { undo, loads, deltas, .. } = &self.savepoints[position];
-        for (at, part) in self.parts.iter_mut().enumerate() {
-            part.load.rollback_to(loads.get(at).copied().unwrap_or_default());
+        for (part_index, part) in self.parts.iter_mut().enumerate() {
+            part.bulk_load.rollback_to(loads.get(part_index).copied().unwrap_or_default());
         }
         self.deltas = deltas.clone();
         for entry in self.undo.drain(*undo..).rev() {
             self.undo_bytes -= entry.bytes();
-            let map = Arc::make_mut(&mut self.parts[entry.at].map);
+            let map = Arc::make_mut(&mut self.parts[entry.part_index].map);
             match &entry.before {
                 Some(before) => map.set(&entry.key, before.as_deref()),
                 None => map.remove(&entry.key),

@@ -22,8 +22,8 @@ const GROWTH: usize = 8;
 impl TableCodec {
     /// Returns the Arrow schema of the columns at `positions`.
     pub(crate) fn schema_of(&self, positions: &[usize]) -> Result<Schema> {
-        let field = |at: &usize| {
-            let column = self.table.columns.get(*at)?;
+        let field = |position: &usize| {
+            let column = self.table.columns.get(*position)?;
             Some(column.ty.field(&column.name, !column.not_null))
         };
         positions
@@ -43,37 +43,36 @@ pub(crate) struct BatchBuilder {
     /// The maximum number of rows in a batch.
     capacity: usize,
     /// The row limit of the current batch.
-    full_at: usize,
+    row_limit: usize,
     rows: usize,
     bytes: usize,
 }
 
 impl BatchBuilder {
     pub(crate) fn new(codec: &TableCodec, positions: &[usize], capacity: usize) -> Result<Self> {
-        let full_at = capacity.min(FIRST_ROWS);
+        let row_limit = capacity.min(FIRST_ROWS);
         let mut slots = Vec::with_capacity(positions.len());
         let mut columns = Vec::with_capacity(positions.len());
-        for at in positions {
-            let column =
-                codec.table.columns.get(*at).ok_or_else(|| {
-                    Error::internal(format!("table {} has no column at position {at}", codec.table.name))
-                })?;
+        for position in positions {
+            let column = codec.table.columns.get(*position).ok_or_else(|| {
+                Error::internal(format!("table {} has no column at position {position}", codec.table.name))
+            })?;
             slots.push(column.id.0);
-            columns.push(ColumnBuilder::new(&column.ty, &column.missing, full_at)?);
+            columns.push(ColumnBuilder::new(&column.ty, &column.missing, row_limit)?);
         }
         Ok(BatchBuilder {
             schema: Arc::new(codec.schema_of(positions)?),
             slots,
             columns,
             capacity,
-            full_at,
+            row_limit,
             rows: 0,
             bytes: 0,
         })
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.rows >= self.full_at || self.bytes >= MAX_BYTES
+        self.rows >= self.row_limit || self.bytes >= MAX_BYTES
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -81,7 +80,7 @@ impl BatchBuilder {
     }
 
     /// Returns true if no columns are requested, so rows only need to be counted.
-    pub(crate) fn counts_only(&self) -> bool {
+    pub(crate) fn is_count_only(&self) -> bool {
         self.columns.is_empty()
     }
 
@@ -107,7 +106,7 @@ impl BatchBuilder {
         let options = RecordBatchOptions::new().with_row_count(Some(self.rows));
         self.rows = 0;
         self.bytes = 0;
-        self.full_at = (self.full_at * GROWTH).min(self.capacity);
+        self.row_limit = (self.row_limit * GROWTH).min(self.capacity);
         // The only possible error is a NULL in a NOT NULL column.
         RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options).map_err(|e| corrupt(&e.to_string()))
     }

@@ -129,8 +129,8 @@ impl ColumnBatches {
         plan: &ScanPlan,
         cache: &Arc<ColumnCache>,
     ) -> Result<Option<ColumnBatches>> {
-        let whole = matches!((&plan.lower, &plan.upper), (Bound::Unbounded, Bound::Unbounded));
-        if !whole || plan.index != 0 || plan.reverse || plan.limit.is_some() || plan.batch_size != CHUNK_ROWS {
+        let is_full_scan = matches!((&plan.lower, &plan.upper), (Bound::Unbounded, Bound::Unbounded));
+        if !is_full_scan || plan.index != 0 || plan.reverse || plan.limit.is_some() || plan.batch_size != CHUNK_ROWS {
             return Ok(None);
         }
         let view = txn.view(space);
@@ -138,17 +138,17 @@ impl ColumnBatches {
             return Ok(None);
         }
         // The version must be read after the snapshot is taken. See the module documentation.
-        let version = store.fragment_size(space, fragment).modifications;
+        let version = store.fragment_size(space, fragment).last_commit;
         if version > view.timestamp() {
             return Ok(None);
         }
-        let wanted: Vec<(u16, Decoding)> = if plan.columns.is_empty() {
+        let requested_columns: Vec<(u16, Decoding)> = if plan.columns.is_empty() {
             vec![(ROW_COUNT, Decoding { ty: SqlType::Bool, missing: Value::Null })]
         } else {
             plan.columns
                 .iter()
-                .map(|at| {
-                    let column = codec.table.columns.get(*at)?;
+                .map(|index| {
+                    let column = codec.table.columns.get(*index)?;
                     Some((column.id.0, Decoding { ty: column.ty.clone(), missing: column.missing.clone() }))
                 })
                 .collect::<Option<_>>()
@@ -156,8 +156,8 @@ impl ColumnBatches {
                     Error::internal(format!("column position is out of range for table \"{}\"", codec.table.name))
                 })?
         };
-        let (mut sources, mut missing, mut pending) = (Vec::with_capacity(wanted.len()), vec![], vec![]);
-        for (position, (slot, decoding)) in wanted.into_iter().enumerate() {
+        let (mut sources, mut missing, mut pending) = (Vec::with_capacity(requested_columns.len()), vec![], vec![]);
+        for (position, (slot, decoding)) in requested_columns.into_iter().enumerate() {
             let key = (space.index, fragment, slot);
             sources.push(match cache.get(key, version, &decoding) {
                 Some(cached) => ColumnSource::Cached(cached),
@@ -244,7 +244,7 @@ impl ColumnBatches {
             .iter()
             .map(|source| match source {
                 ColumnSource::Cached(column) => column.chunks.get(self.next_chunk).cloned(),
-                ColumnSource::Uncached(at) => read.get(*at).cloned(),
+                ColumnSource::Uncached(index) => read.get(*index).cloned(),
             })
             .collect::<Option<Vec<ArrayRef>>>()
             .ok_or_else(|| Error::internal("cached columns have different lengths"))?;

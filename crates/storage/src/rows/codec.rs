@@ -48,10 +48,10 @@ impl TableCodec {
     /// Returns `Internal` if the key or an index refers to a column that does not exist.
     pub fn new(table: Arc<Table>) -> Result<Self> {
         let column = |id: &ColumnId| -> Result<(usize, SqlType)> {
-            let at = table
+            let position = table
                 .position(*id)
                 .ok_or_else(|| Error::internal(format!("table \"{}\" has no column {id}", table.name)))?;
-            Ok((at, table.columns[at].ty.clone()))
+            Ok((position, table.columns[position].ty.clone()))
         };
         let index = |index: &Index| -> Result<IndexCodec> {
             Ok(IndexCodec {
@@ -107,8 +107,8 @@ impl TableCodec {
     pub(crate) fn key_of(&self, fragment: u32, row: &[Value]) -> Result<Vec<u8>> {
         self.check_column_count(row)?;
         let mut key = key_prefix(fragment, 0);
-        for (at, ty) in &self.key {
-            encode_value(ty, &row[*at], false, &mut key)?;
+        for (position, ty) in &self.key {
+            encode_value(ty, &row[*position], false, &mut key)?;
         }
         Ok(key)
     }
@@ -155,21 +155,21 @@ impl TableCodec {
         let mut key = key_prefix(fragment, index.id);
         let prefix = key.len();
         let mut null = false;
-        for (at, ty) in &index.columns {
-            null |= row[*at].is_null();
-            encode_value(ty, &row[*at], true, &mut key)?;
+        for (position, ty) in &index.columns {
+            null |= row[*position].is_null();
+            encode_value(ty, &row[*position], true, &mut key)?;
         }
         // Omit the row key's prefix, which can be reconstructed from the entry's.
         let row_key = &row_key[prefix..];
         if index.unique && !null {
             return Ok(IndexEntry { key, payload: [&ROW_KEY_IN_PAYLOAD, row_key].concat(), exclusive: true });
         }
-        let at = u16::try_from(key.len())
+        let position = u16::try_from(key.len())
             .ok()
-            .filter(|at| at.to_le_bytes() != ROW_KEY_IN_PAYLOAD)
+            .filter(|position| position.to_le_bytes() != ROW_KEY_IN_PAYLOAD)
             .ok_or_else(|| self.entry_too_long_error(index))?;
         key.extend_from_slice(row_key);
-        Ok(IndexEntry { key, payload: at.to_le_bytes().to_vec(), exclusive: false })
+        Ok(IndexEntry { key, payload: position.to_le_bytes().to_vec(), exclusive: false })
     }
 
     fn entry_too_long_error(&self, index: &IndexCodec) -> Error {
@@ -235,7 +235,8 @@ impl TableCodec {
             Some(index) => (index.name.as_str(), &index.columns),
             None => (self.table.primary_key.as_deref().unwrap_or("row id"), &self.key),
         };
-        let columns = columns.iter().map(|(at, ty)| (self.table.columns[*at].name.as_str(), ty, &row[*at]));
+        let columns =
+            columns.iter().map(|(position, ty)| (self.table.columns[*position].name.as_str(), ty, &row[*position]));
         Error::new(ErrorKind::UniqueViolation, format!("duplicate key value violates unique constraint \"{name}\""))
             .detail(format!("Key {} already exists.", describe(columns)))
             .constraint(name)

@@ -147,18 +147,18 @@ impl Generator<'_> {
     /// Simulates file corruption by flipping bits, overwriting, truncating, inserting or deleting bytes.
     fn mutate(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.below(3) {
-            let at = usize::from(u16::from_be_bytes(self.array())) % (bytes.len() + 1);
+            let position = usize::from(u16::from_be_bytes(self.array())) % (bytes.len() + 1);
             match self.below(5) {
-                0 if at < bytes.len() => bytes[at] ^= 1 << self.below(8),
-                1 if at < bytes.len() => bytes[at] = self.byte(),
-                2 => bytes.truncate(at),
+                0 if position < bytes.len() => bytes[position] ^= 1 << self.below(8),
+                1 if position < bytes.len() => bytes[position] = self.byte(),
+                2 => bytes.truncate(position),
                 3 => {
                     let new = self.bytes(9);
-                    bytes.splice(at..at, new);
+                    bytes.splice(position..position, new);
                 }
                 _ => {
-                    let end = (at + self.below(9)).min(bytes.len());
-                    bytes.drain(at..end);
+                    let end = (position + self.below(9)).min(bytes.len());
+                    bytes.drain(position..end);
                 }
             }
         }
@@ -166,20 +166,20 @@ impl Generator<'_> {
 }
 
 /// Returns true if the values are bitwise identical, ignoring NaN payloads.
-fn same(a: &Value, b: &Value) -> bool {
+fn is_identical(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Float4(a), Value::Float4(b)) => a.to_bits() == b.to_bits() || (a.is_nan() && b.is_nan()),
         (Value::Float8(a), Value::Float8(b)) => a.to_bits() == b.to_bits() || (a.is_nan() && b.is_nan()),
-        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),
+        (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_identical(a, b)),
         _ => a == b,
     }
 }
 
 /// Compares values in PostgreSQL's index order: NULL sorts last, also within arrays.
-fn order(a: &Value, b: &Value) -> Ordering {
+fn compare_in_index_order(a: &Value, b: &Value) -> Ordering {
     match (a, b) {
         (Value::Array(a), Value::Array(b)) => {
-            let differing = a.iter().zip(b).map(|(x, y)| order(x, y)).find(|o| o.is_ne());
+            let differing = a.iter().zip(b).map(|(x, y)| compare_in_index_order(x, y)).find(|o| o.is_ne());
             differing.unwrap_or(a.len().cmp(&b.len()))
         }
         _ => a.is_null().cmp(&b.is_null()).then_with(|| a.compare(b).unwrap_or(Ordering::Equal)),
@@ -187,19 +187,19 @@ fn order(a: &Value, b: &Value) -> Ordering {
 }
 
 /// Returns the element at `position` of an Arrow array of type `ty`.
-fn value_at(ty: &SqlType, array: &ArrayRef, at: usize) -> Value {
-    if array.is_null(at) {
+fn value_at(ty: &SqlType, array: &ArrayRef, position: usize) -> Value {
+    if array.is_null(position) {
         return Value::Null;
     }
     match ty {
-        SqlType::Bool => Value::Bool(array.as_boolean().value(at)),
-        SqlType::Int2 => Value::Int2(array.as_primitive::<Int16Type>().value(at)),
-        SqlType::Int4 => Value::Int4(array.as_primitive::<Int32Type>().value(at)),
-        SqlType::Int8 => Value::Int8(array.as_primitive::<Int64Type>().value(at)),
-        SqlType::Float4 => Value::Float4(array.as_primitive::<Float32Type>().value(at)),
-        SqlType::Float8 => Value::Float8(array.as_primitive::<Float64Type>().value(at)),
+        SqlType::Bool => Value::Bool(array.as_boolean().value(position)),
+        SqlType::Int2 => Value::Int2(array.as_primitive::<Int16Type>().value(position)),
+        SqlType::Int4 => Value::Int4(array.as_primitive::<Int32Type>().value(position)),
+        SqlType::Int8 => Value::Int8(array.as_primitive::<Int64Type>().value(position)),
+        SqlType::Float4 => Value::Float4(array.as_primitive::<Float32Type>().value(position)),
+        SqlType::Float8 => Value::Float8(array.as_primitive::<Float64Type>().value(position)),
         SqlType::Numeric(limits) => Value::Numeric(
-            array.as_primitive::<Decimal128Type>().value(at),
+            array.as_primitive::<Decimal128Type>().value(position),
             limits.map_or(UNCONSTRAINED_SCALE, |(_, scale)| scale),
         ),
         SqlType::Text
@@ -208,16 +208,16 @@ fn value_at(ty: &SqlType, array: &ArrayRef, at: usize) -> Value {
         | SqlType::Uuid
         | SqlType::Json
         | SqlType::Jsonb
-        | SqlType::Inet => Value::Text(array.as_string::<i32>().value(at).into()),
-        SqlType::Bytea => Value::Bytea(array.as_binary::<i32>().value(at).into()),
-        SqlType::Date => Value::Date(array.as_primitive::<Date32Type>().value(at)),
-        SqlType::Time(_) => Value::Time(array.as_primitive::<Time64MicrosecondType>().value(at)),
-        SqlType::Timestamp(_) => Value::Timestamp(array.as_primitive::<TimestampMicrosecondType>().value(at)),
-        SqlType::TimestampTz(_) => Value::TimestampTz(array.as_primitive::<TimestampMicrosecondType>().value(at)),
+        | SqlType::Inet => Value::Text(array.as_string::<i32>().value(position).into()),
+        SqlType::Bytea => Value::Bytea(array.as_binary::<i32>().value(position).into()),
+        SqlType::Date => Value::Date(array.as_primitive::<Date32Type>().value(position)),
+        SqlType::Time(_) => Value::Time(array.as_primitive::<Time64MicrosecondType>().value(position)),
+        SqlType::Timestamp(_) => Value::Timestamp(array.as_primitive::<TimestampMicrosecondType>().value(position)),
+        SqlType::TimestampTz(_) => Value::TimestampTz(array.as_primitive::<TimestampMicrosecondType>().value(position)),
         SqlType::Interval => unreachable!("intervals are never generated"),
         SqlType::Array(item) => {
-            let items = array.as_list::<i32>().value(at);
-            Value::Array((0..items.len()).map(|at| value_at(item, &items, at)).collect())
+            let items = array.as_list::<i32>().value(position);
+            Value::Array((0..items.len()).map(|position| value_at(item, &items, position)).collect())
         }
     }
 }
@@ -249,7 +249,7 @@ fn codec(columns: &[(u16, SqlType)], indexes: Vec<Index>) -> TableCodec {
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: Default::default(),
-        splitting: Default::default(),
+        repartitioning: Default::default(),
     };
     TableCodec::new(Arc::new(table)).expect("the key and the indexes should refer to existing columns")
 }
@@ -272,11 +272,11 @@ pub fn row_encoding_properties_hold(data: &[u8]) {
     let missing = Value::Text("added later".into());
     let reader = RowReader::new(&stored).expect("a freshly encoded row should be readable");
     for ((slot, ty), value) in columns.iter().zip(&row) {
-        let back = reader.value(*slot, ty, &missing).expect("a freshly encoded row should be readable");
-        assert!(same(&back, value), "{ty}: {value:?} was decoded as {back:?}");
+        let decoded = reader.value(*slot, ty, &missing).expect("a freshly encoded row should be readable");
+        assert!(is_identical(&decoded, value), "{ty}: {value:?} was decoded as {decoded:?}");
     }
     let last = columns.last().map_or(0, |(slot, _)| *slot);
-    for slot in (0..last).filter(|slot| columns.iter().all(|(taken, _)| taken != slot)) {
+    for slot in (0..last).filter(|slot| columns.iter().all(|(used_slot, _)| used_slot != slot)) {
         assert_eq!(
             reader.value(slot, &SqlType::Text, &missing).ok(),
             Some(Value::Null),
@@ -287,16 +287,16 @@ pub fn row_encoding_properties_hold(data: &[u8]) {
 
     // Trailing bytes must be ignored, and a truncated row must never yield wrong values.
     let longer = [&stored[..], &[0xa5; 9]].concat();
-    let cut = &stored[..usize::from(u16::from_be_bytes(generator.array())) % (stored.len() + 1)];
-    for (bytes, whole) in [(&longer[..], true), (cut, false)] {
+    let truncated = &stored[..usize::from(u16::from_be_bytes(generator.array())) % (stored.len() + 1)];
+    for (bytes, is_complete) in [(&longer[..], true), (truncated, false)] {
         let Ok(reader) = RowReader::new(bytes) else {
-            assert!(!whole);
+            assert!(!is_complete);
             continue;
         };
         for ((slot, ty), value) in columns.iter().zip(&row) {
             match reader.value(*slot, ty, &missing) {
-                Ok(back) => assert!(same(&back, value), "{ty}: {value:?} became {back:?}"),
-                Err(error) => assert!(!whole && error.kind() == ErrorKind::DataCorrupted),
+                Ok(decoded) => assert!(is_identical(&decoded, value), "{ty}: {value:?} became {decoded:?}"),
+                Err(error) => assert!(!is_complete && error.kind() == ErrorKind::DataCorrupted),
             }
         }
     }
@@ -313,14 +313,14 @@ fn check_corrupt_row(columns: &[(u16, SqlType)], stored: &[u8]) {
     if let Err(error) = &values {
         assert_eq!(error.kind(), ErrorKind::DataCorrupted);
     }
-    for (at, (slot, ty)) in columns.iter().enumerate() {
+    for (position, (slot, ty)) in columns.iter().enumerate() {
         let value = RowReader::new(stored).and_then(|reader| reader.value(*slot, ty, &Value::Null));
-        let mut batch = BatchBuilder::new(&codec, &[at], 1).expect("the column should exist");
+        let mut batch = BatchBuilder::new(&codec, &[position], 1).expect("the column should exist");
         let arrow = batch.push(stored).and_then(|()| batch.finish());
         match (value, arrow) {
             (Ok(value), Ok(arrow)) => {
                 let from_arrow = value_at(ty, arrow.column(0), 0);
-                assert!(same(&value, &from_arrow), "{ty}: {value:?} is {from_arrow:?} in Arrow");
+                assert!(is_identical(&value, &from_arrow), "{ty}: {value:?} is {from_arrow:?} in Arrow");
                 // Any decoded value can be formatted as text and encoded as a key.
                 text::to_text(ty, &value);
                 encode_value(ty, &value, true, &mut vec![]).expect("the value should match its type");
@@ -341,7 +341,8 @@ fn check_corrupt_row(columns: &[(u16, SqlType)], stored: &[u8]) {
 pub fn key_encoding_properties_hold(data: &[u8]) {
     let mut generator = Generator(data);
     let nullable = generator.below(2) == 1;
-    let types: Vec<(usize, SqlType)> = (0..=generator.below(3)).map(|at| (at, generator.sql_type())).collect();
+    let types: Vec<(usize, SqlType)> =
+        (0..=generator.below(3)).map(|position| (position, generator.sql_type())).collect();
     let tuple =
         |generator: &mut Generator<'_>| -> Row { types.iter().map(|(_, ty)| generator.value(ty, nullable)).collect() };
     let prefix = key_prefix(u32::from_be_bytes(generator.array()), u16::from_be_bytes(generator.array()));
@@ -353,15 +354,15 @@ pub fn key_encoding_properties_hold(data: &[u8]) {
         out
     };
     let compare = |a: &[Value], b: &[Value]| {
-        a.iter().zip(b).map(|(a, b)| order(a, b)).find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
+        a.iter().zip(b).map(|(a, b)| compare_in_index_order(a, b)).find(|o| o.is_ne()).unwrap_or(Ordering::Equal)
     };
 
     let mut tuples: Vec<Row> = (0..4).map(|_| tuple(&mut generator)).collect();
     // Add a tuple that differs from the first in at most one column.
-    let mut near = tuples[0].clone();
-    let at = generator.below(types.len());
-    near[at] = generator.value(&types[at].1, nullable);
-    tuples.push(near);
+    let mut similar = tuples[0].clone();
+    let position = generator.below(types.len());
+    similar[position] = generator.value(&types[position].1, nullable);
+    tuples.push(similar);
     let encoded: Vec<Vec<u8>> = tuples.iter().map(|t| encode(t)).collect();
     for (a, key_a) in tuples.iter().zip(&encoded) {
         for (b, key_b) in tuples.iter().zip(&encoded) {

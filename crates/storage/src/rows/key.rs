@@ -40,8 +40,8 @@ pub fn encode_value(ty: &SqlType, value: &Value, nullable: bool, out: &mut Vec<u
         (SqlType::Float4, Value::Float4(v)) => out.extend_from_slice(&float32(*v)),
         (SqlType::Float8, Value::Float8(v)) => out.extend_from_slice(&float64(*v)),
         (SqlType::Numeric(limits), Value::Numeric(v, scale)) => {
-            let wanted = limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s);
-            let v = rescale_exact(*v, *scale, wanted).ok_or_else(|| mismatch(ty, value))?;
+            let target_scale = limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s);
+            let v = rescale_exact(*v, *scale, target_scale).ok_or_else(|| mismatch(ty, value))?;
             out.extend_from_slice(&((v as u128) ^ (1 << 127)).to_be_bytes());
         }
         (ty, Value::Text(v)) if ty.has_text_values() && *ty != SqlType::Interval => write_escaped(v.as_bytes(), out),
@@ -70,12 +70,12 @@ fn integer<T: TryFrom<i64>>(ty: &SqlType, value: &Value) -> Result<T> {
 }
 
 /// Rescales the decimal mantissa `value` from `scale` to `target_scale`. Returns `None` on overflow or loss of digits.
-pub(crate) fn rescale_exact(value: i128, scale: i8, wanted: i8) -> Option<i128> {
-    if scale == wanted {
+pub(crate) fn rescale_exact(value: i128, scale: i8, target_scale: i8) -> Option<i128> {
+    if scale == target_scale {
         return Some(value);
     }
-    let factor = 10i128.checked_pow(u32::from(wanted.abs_diff(scale)))?;
-    if wanted > scale { value.checked_mul(factor) } else { (value % factor == 0).then(|| value / factor) }
+    let factor = 10i128.checked_pow(u32::from(target_scale.abs_diff(scale)))?;
+    if target_scale > scale { value.checked_mul(factor) } else { (value % factor == 0).then(|| value / factor) }
 }
 
 fn flip16(v: i16) -> [u8; 2] {

@@ -23,4 +23,4 @@ pub use key::{encode_value, key_prefix};
 pub use leaderless::{LeaderlessReplica, Transfer};
 pub use read::{Batches, RowBatches, ScanPlan};
 pub use row::{Cell, RowEncoder, RowReader, encode_row};
-pub use write::{Change, Locked, WriteContext};
+pub use write::{Change, RowLockResult, WriteContext};

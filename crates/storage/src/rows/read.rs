@@ -104,7 +104,7 @@ impl TableCodec {
         let remaining = plan.limit.unwrap_or(usize::MAX);
         let builder = BatchBuilder::new(self, &plan.columns, plan.batch_size.clamp(1, 1 << 20).min(remaining.max(1)))?;
         let scan = view.scan(as_bytes(&lower), as_bytes(&upper), plan.reverse);
-        let rows = (plan.index != 0 && !builder.counts_only()).then(|| view.clone());
+        let rows = (plan.index != 0 && !builder.is_count_only()).then(|| view.clone());
         Ok(RowBatches { codec: self.clone(), fragment, rows, scan, builder, remaining })
     }
 }
@@ -122,7 +122,7 @@ impl RowBatches {
             };
             let (key, stored) = entry?;
             self.remaining -= 1;
-            if self.builder.counts_only() {
+            if self.builder.is_count_only() {
                 self.builder.count();
                 continue;
             }

@@ -22,7 +22,7 @@ const HEADER_LEN: usize = 3;
 #[derive(Default)]
 pub struct RowEncoder {
     data: Vec<u8>,
-    ends: Vec<u32>,
+    end_offsets: Vec<u32>,
     present: Vec<u8>,
 }
 
@@ -45,18 +45,18 @@ impl RowEncoder {
         }
         let count = slots.last().map_or(0, |(slot, _)| usize::from(*slot) + 1);
         self.data.clear();
-        self.ends.clear();
+        self.end_offsets.clear();
         self.present.clear();
         self.present.resize(count.div_ceil(8), 0);
         for ((slot, ty), value) in slots.iter().zip(row) {
             let slot = usize::from(*slot);
             // Slots without a column are empty.
-            self.ends.resize(slot, end_offset(&self.data)?);
+            self.end_offsets.resize(slot, end_offset(&self.data)?);
             encode_cell(ty, value, &mut self.data)?;
             if !value.is_null() {
                 self.present[slot / 8] |= 1 << (slot % 8);
             }
-            self.ends.push(end_offset(&self.data)?);
+            self.end_offsets.push(end_offset(&self.data)?);
         }
         let width: u8 = match self.data.len() {
             0..=0xff => 1,
@@ -67,7 +67,7 @@ impl RowEncoder {
         out.push((VERSION << 4) | width);
         out.extend_from_slice(&(count as u16).to_le_bytes());
         out.extend_from_slice(&self.present);
-        for end in &self.ends {
+        for end in &self.end_offsets {
             out.extend_from_slice(&end.to_le_bytes()[..usize::from(width)]);
         }
         out.extend_from_slice(&self.data);
@@ -108,8 +108,8 @@ fn encode_cell(ty: &SqlType, value: &Value, out: &mut Vec<u8>) -> Result<()> {
         (SqlType::Float4, Value::Float4(v)) => out.extend_from_slice(&v.to_le_bytes()),
         (SqlType::Float8, Value::Float8(v)) => out.extend_from_slice(&v.to_le_bytes()),
         (SqlType::Numeric(limits), Value::Numeric(v, scale)) => {
-            let wanted = limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s);
-            let v = rescale_exact(*v, *scale, wanted).ok_or_else(|| mismatch(ty, value))?;
+            let column_scale = limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s);
+            let v = rescale_exact(*v, *scale, column_scale).ok_or_else(|| mismatch(ty, value))?;
             // Use 8 bytes instead of 16 if the value fits, as nearly all do.
             match i64::try_from(v) {
                 Ok(v) => out.extend_from_slice(&v.to_le_bytes()),
@@ -125,12 +125,12 @@ fn encode_cell(ty: &SqlType, value: &Value, out: &mut Vec<u8>) -> Result<()> {
         (SqlType::Array(item), Value::Array(items)) => {
             // Each element is stored as its length (`u32::MAX` for NULL) followed by its bytes.
             for value in items {
-                let at = out.len();
+                let offset = out.len();
                 out.extend_from_slice(&u32::MAX.to_le_bytes());
                 if !value.is_null() {
                     encode_cell(item, value, out)?;
-                    let length = end_offset(&out[at + 4..])?;
-                    out[at..at + 4].copy_from_slice(&length.to_le_bytes());
+                    let length = end_offset(&out[offset + 4..])?;
+                    out[offset..offset + 4].copy_from_slice(&length.to_le_bytes());
                 }
             }
         }
@@ -160,7 +160,7 @@ pub struct RowReader<'a> {
     slots: usize,
     width: usize,
     present: &'a [u8],
-    ends: &'a [u8],
+    end_offsets: &'a [u8],
     data: &'a [u8],
 }
 
@@ -177,18 +177,23 @@ impl<'a> RowReader<'a> {
         }
         let slots = usize::from(u16::from_le_bytes([header[1], header[2]]));
         let (present, rest) = rest.split_at_checked(slots.div_ceil(8)).ok_or_else(|| corrupt("bitmap"))?;
-        let (ends, data) = rest.split_at_checked(slots * width).ok_or_else(|| corrupt("truncated offsets"))?;
-        Ok(RowReader { slots, width, present, ends, data })
+        let (end_offsets, data) = rest.split_at_checked(slots * width).ok_or_else(|| corrupt("truncated offsets"))?;
+        Ok(RowReader { slots, width, present, end_offsets, data })
     }
 
     #[inline]
     fn end(&self, slot: usize) -> usize {
         match self.width {
-            1 => usize::from(self.ends[slot]),
-            2 => usize::from(u16::from_le_bytes([self.ends[slot * 2], self.ends[slot * 2 + 1]])),
+            1 => usize::from(self.end_offsets[slot]),
+            2 => usize::from(u16::from_le_bytes([self.end_offsets[slot * 2], self.end_offsets[slot * 2 + 1]])),
             _ => {
-                let at = slot * 4;
-                u32::from_le_bytes([self.ends[at], self.ends[at + 1], self.ends[at + 2], self.ends[at + 3]]) as usize
+                let offset = slot * 4;
+                u32::from_le_bytes([
+                    self.end_offsets[offset],
+                    self.end_offsets[offset + 1],
+                    self.end_offsets[offset + 2],
+                    self.end_offsets[offset + 3],
+                ]) as usize
             }
         }
     }

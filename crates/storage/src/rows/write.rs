@@ -50,7 +50,7 @@ pub enum Change {
 
 /// The result of locking a row.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Locked {
+pub struct RowLockResult {
     /// False if another transaction holds the lock and the caller chose not to wait.
     pub locked: bool,
     /// The latest version of the row.
@@ -75,20 +75,25 @@ impl TableCodec {
     /// # Errors
     /// Returns `LockTimeout`, `Deadlock` or `SerializationFailure` on a conflict, and `DataCorrupted` or `Io` if the
     /// read fails.
-    pub async fn lock_rows(&self, at: WriteContext<'_>, keys: &[Vec<Value>], mode: LockMode) -> Result<Vec<Locked>> {
-        let WriteContext { txn, space, fragment, wait } = at;
-        let mut found = Vec::with_capacity(keys.len());
+    pub async fn lock_rows(
+        &self,
+        context: WriteContext<'_>,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+    ) -> Result<Vec<RowLockResult>> {
+        let WriteContext { txn, space, fragment, wait } = context;
+        let mut results = Vec::with_capacity(keys.len());
         for values in keys {
             let key = self.row_key(fragment, values)?;
             if !txn.lock(self.lock_namespace(0), &key[KEY_PREFIX_LEN..], mode, wait).await? {
-                found.push(Locked { locked: false, row: None, changed: false });
+                results.push(RowLockResult { locked: false, row: None, changed: false });
                 continue;
             }
-            let changed = !txn.wrote(space, &key)? && txn.changed(space, &key)?;
+            let changed = !txn.has_written(space, &key)? && txn.changed(space, &key)?;
             let row = txn.latest(space, &key)?.map(|stored| self.decode(stored.payload())).transpose()?;
-            found.push(Locked { locked: true, row, changed });
+            results.push(RowLockResult { locked: true, row, changed });
         }
-        Ok(found)
+        Ok(results)
     }
 
     /// Locks `values` in a unique index (0 is the primary key) and returns the latest row that has them.
@@ -97,23 +102,23 @@ impl TableCodec {
     /// See [`TableCodec::lock_rows`].
     pub async fn find_unique(
         &self,
-        at: WriteContext<'_>,
+        context: WriteContext<'_>,
         index: u16,
         values: &[Value],
         mode: LockMode,
     ) -> Result<Option<Row>> {
-        let WriteContext { txn, space, fragment, .. } = at;
+        let WriteContext { txn, space, fragment, .. } = context;
         let row_key = if index == 0 {
             if values.iter().any(Value::is_null) {
                 return Ok(None);
             }
             let key = self.row_key(fragment, values)?;
-            self.lock_key(at, 0, &key, mode).await?;
+            self.lock_key(context, 0, &key, mode).await?;
             key
         } else {
             let codec = self.index(index)?;
             let Some(key) = self.unique_entry_key(codec, fragment, values)? else { return Ok(None) };
-            self.lock_key(at, index, &key, mode).await?;
+            self.lock_key(context, index, &key, mode).await?;
             match txn.latest(space, &key)? {
                 None => return Ok(None),
                 Some(entry) => self.row_key_of_entry(fragment, &key, entry.payload())?,
@@ -127,8 +132,8 @@ impl TableCodec {
     }
 
     /// Locks a storage key of `index`. With [`LockWait::Never`], fails if another transaction holds the lock.
-    async fn lock_key(&self, at: WriteContext<'_>, index: u16, key: &[u8], mode: LockMode) -> Result<()> {
-        if at.txn.lock(self.lock_namespace(index), &key[KEY_PREFIX_LEN..], mode, at.wait).await? {
+    async fn lock_key(&self, context: WriteContext<'_>, index: u16, key: &[u8], mode: LockMode) -> Result<()> {
+        if context.txn.lock(self.lock_namespace(index), &key[KEY_PREFIX_LEN..], mode, context.wait).await? {
             return Ok(());
         }
         Err(self.lock_not_available())
@@ -145,34 +150,34 @@ impl TableCodec {
     /// # Errors
     /// Returns `UniqueViolation` for a duplicate key, `LockTimeout` or `Deadlock` on a lock conflict, and `OutOfMemory`
     /// if the transaction grows too large.
-    pub async fn apply(&self, at: WriteContext<'_>, changes: &[Change]) -> Result<()> {
-        let WriteContext { txn, space, fragment, .. } = at;
+    pub async fn apply(&self, context: WriteContext<'_>, changes: &[Change]) -> Result<()> {
+        let WriteContext { txn, space, fragment, .. } = context;
         let mut encoder = RowEncoder::default();
         let mut payload = Vec::with_capacity(128);
-        let mut incoming = Vec::with_capacity(changes.len());
+        let mut pending_rows = Vec::with_capacity(changes.len());
         let (mut rows, mut bytes) = (0, 0);
         for change in changes {
             match change {
                 Change::Insert(row) => {
                     let key = self.key_of(fragment, row)?;
-                    incoming.push(PendingRow { row, key, old: None, new_key: true });
+                    pending_rows.push(PendingRow { row, key, old: None, new_key: true });
                     rows += 1;
                 }
                 Change::Update { old, new } => {
                     let (from, to) = (self.key_of(fragment, old)?, self.key_of(fragment, new)?);
                     let new_key = from != to;
                     for index in self.indexes.iter().filter(|index| new_key || indexed_values_differ(index, old, new)) {
-                        self.remove_entry(at, index, old, &from).await?;
+                        self.remove_entry(context, index, old, &from).await?;
                     }
                     if new_key {
                         txn.delete(space, &from)?;
                     }
-                    incoming.push(PendingRow { row: new, key: to, old: Some(old), new_key });
+                    pending_rows.push(PendingRow { row: new, key: to, old: Some(old), new_key });
                 }
                 Change::Delete(row) => {
                     let key = self.key_of(fragment, row)?;
                     for index in &self.indexes {
-                        self.remove_entry(at, index, row, &key).await?;
+                        self.remove_entry(context, index, row, &key).await?;
                     }
                     txn.delete(space, &key)?;
                     payload.clear();
@@ -184,12 +189,13 @@ impl TableCodec {
         }
         // Hidden row IDs are never reused, so they need no uniqueness check.
         if !self.table.has_hidden_key() {
-            let claims: Vec<_> = incoming.iter().filter(|i| i.new_key).map(|i| (i.key.as_slice(), i.row)).collect();
-            self.lock_and_check_unique(at, None, &claims).await?;
+            let new_keys: Vec<_> =
+                pending_rows.iter().filter(|i| i.new_key).map(|i| (i.key.as_slice(), i.row)).collect();
+            self.lock_and_check_unique(context, None, &new_keys).await?;
         }
         {
             let mut writer = txn.writer(space)?;
-            for PendingRow { row, key, old, new_key } in &incoming {
+            for PendingRow { row, key, old, new_key } in &pending_rows {
                 payload.clear();
                 encoder.encode(&self.slots, row, &mut payload)?;
                 if *new_key {
@@ -203,76 +209,76 @@ impl TableCodec {
             }
         }
         for index in &self.indexes {
-            let mut entries = Vec::with_capacity(incoming.len());
-            for PendingRow { row, key, old, new_key } in &incoming {
+            let mut entries = Vec::with_capacity(pending_rows.len());
+            for PendingRow { row, key, old, new_key } in &pending_rows {
                 if *new_key || old.is_none_or(|old| indexed_values_differ(index, old, row)) {
                     entries.push((self.index_entry(index, fragment, row, key)?, *row));
                 }
             }
-            self.add_entries(at, index, &entries).await?;
+            self.add_entries(context, index, &entries).await?;
         }
-        txn.count(space, fragment, rows, bytes);
+        txn.record_size_change(space, fragment, rows, bytes);
         Ok(())
     }
 
     async fn remove_entry(
         &self,
-        at: WriteContext<'_>,
+        context: WriteContext<'_>,
         index: &IndexCodec,
         row: &[Value],
         row_key: &[u8],
     ) -> Result<()> {
-        let entry = self.index_entry(index, at.fragment, row, row_key)?;
+        let entry = self.index_entry(index, context.fragment, row, row_key)?;
         if entry.exclusive {
-            self.lock_key(at, index.id, &entry.key, LockMode::Exclusive).await?;
+            self.lock_key(context, index.id, &entry.key, LockMode::Exclusive).await?;
         }
-        at.txn.delete(at.space, &entry.key)
+        context.txn.delete(context.space, &entry.key)
     }
 
     async fn add_entries(
         &self,
-        at: WriteContext<'_>,
+        context: WriteContext<'_>,
         index: &IndexCodec,
         entries: &[(IndexEntry, &Row)],
     ) -> Result<()> {
         if index.unique {
-            let claims: Vec<_> =
+            let new_keys: Vec<_> =
                 entries.iter().filter(|(e, _)| e.exclusive).map(|(e, row)| (e.key.as_slice(), *row)).collect();
-            self.lock_and_check_unique(at, Some(index), &claims).await?;
+            self.lock_and_check_unique(context, Some(index), &new_keys).await?;
         }
         // An entry that contains the row key cannot exist yet: either the row is new or the old entry was removed
         // earlier.
-        let mut writer = at.txn.writer(at.space)?;
+        let mut writer = context.txn.writer(context.space)?;
         entries.iter().try_for_each(|(entry, _)| writer.put_new(&entry.key, &entry.payload))
     }
 
     /// Locks new primary keys or unique index keys and checks that they do not exist yet.
     async fn lock_and_check_unique(
         &self,
-        at: WriteContext<'_>,
+        context: WriteContext<'_>,
         index: Option<&IndexCodec>,
-        claims: &[(&[u8], &Row)],
+        new_keys: &[(&[u8], &Row)],
     ) -> Result<()> {
         let index_id = index.map_or(0, |index| index.id);
-        let mut sorted: Vec<usize> = (0..claims.len()).collect();
-        if !claims.is_sorted_by(|a, b| a.0 < b.0) {
-            sorted.sort_unstable_by_key(|i| claims[*i].0);
-            if let Some(pair) = sorted.windows(2).find(|pair| claims[pair[0]].0 == claims[pair[1]].0) {
-                return Err(self.unique_violation(index, claims[pair[1]].1));
+        let mut sorted: Vec<usize> = (0..new_keys.len()).collect();
+        if !new_keys.is_sorted_by(|a, b| a.0 < b.0) {
+            sorted.sort_unstable_by_key(|i| new_keys[*i].0);
+            if let Some(pair) = sorted.windows(2).find(|pair| new_keys[pair[0]].0 == new_keys[pair[1]].0) {
+                return Err(self.unique_violation(index, new_keys[pair[1]].1));
             }
         }
         if sorted.len() >= BULK_KEY_THRESHOLD {
-            let keys: Vec<&[u8]> = sorted.iter().map(|i| &claims[*i].0[KEY_PREFIX_LEN..]).collect();
-            if !at.txn.lock_run(self.lock_namespace(index_id), &keys, at.wait).await? {
+            let keys: Vec<&[u8]> = sorted.iter().map(|i| &new_keys[*i].0[KEY_PREFIX_LEN..]).collect();
+            if !context.txn.lock_run(self.lock_namespace(index_id), &keys, context.wait).await? {
                 return Err(self.lock_not_available());
             }
         } else {
             for i in &sorted {
-                self.lock_key(at, index_id, claims[*i].0, LockMode::Exclusive).await?;
+                self.lock_key(context, index_id, new_keys[*i].0, LockMode::Exclusive).await?;
             }
         }
-        match find_existing_key(at, claims, &sorted)? {
-            Some(i) => Err(self.unique_violation(index, claims[i].1)),
+        match find_existing_key(context, new_keys, &sorted)? {
+            Some(i) => Err(self.unique_violation(index, new_keys[i].1)),
             None => Ok(()),
         }
     }
@@ -282,8 +288,8 @@ impl TableCodec {
     /// # Errors
     /// Returns `UniqueViolation` for a duplicate key, and `OutOfMemory` if the entries exceed the transaction size
     /// limit.
-    pub fn build_index(&self, at: WriteContext<'_>, index: u16) -> Result<()> {
-        let WriteContext { txn, space, fragment, .. } = at;
+    pub fn build_index(&self, context: WriteContext<'_>, index: u16) -> Result<()> {
+        let WriteContext { txn, space, fragment, .. } = context;
         let index = self.index(index)?;
         let (lower, upper) = self.range(fragment, 0, &Bound::Unbounded, &Bound::Unbounded)?;
         let bounds = (lower.as_ref().map(|b| b.as_ref()), upper.as_ref().map(|b| b.as_ref()));
@@ -295,7 +301,7 @@ impl TableCodec {
                 self.check_mergeable(&row)?;
             }
             let entry = self.index_entry(index, fragment, &row, &key)?;
-            if entry.exclusive && txn.wrote(space, &entry.key)? {
+            if entry.exclusive && txn.has_written(space, &entry.key)? {
                 let columns = index.columns.iter().map(|(i, ty)| (self.table.columns[*i].name.as_str(), ty, &row[*i]));
                 return Err(Error::new(
                     ErrorKind::UniqueViolation,
@@ -313,41 +319,41 @@ impl TableCodec {
 
 /// Returns the position in `new_keys` of a key that already exists, if any. `sorted` lists the positions in ascending
 /// key order.
-fn find_existing_key(at: WriteContext<'_>, claims: &[(&[u8], &Row)], sorted: &[usize]) -> Result<Option<usize>> {
+fn find_existing_key(context: WriteContext<'_>, new_keys: &[(&[u8], &Row)], sorted: &[usize]) -> Result<Option<usize>> {
     let mut remaining = sorted;
     // A serializable transaction uses point reads, so that each key is recorded in its read set.
     if let [first, .., last] = sorted
         && sorted.len() >= BULK_KEY_THRESHOLD
-        && at.txn.options().isolation != Isolation::Serializable
+        && context.txn.options().isolation != Isolation::Serializable
     {
         // New keys are often greater than all existing keys, as in a load in key order. Few entries then fall between
         // the first and last new key, and scanning them is cheaper than one point read per key. If the scan finds many
         // entries, fall back to point reads.
         let mut budget = sorted.len() / 2;
-        let view = at.txn.newest_view(at.space);
-        let mut done = true;
-        for entry in view.scan(Bound::Included(claims[*first].0), Bound::Included(claims[*last].0), false) {
+        let view = context.txn.newest_view(context.space);
+        let mut scan_completed = true;
+        for entry in view.scan(Bound::Included(new_keys[*first].0), Bound::Included(new_keys[*last].0), false) {
             let (key, _) = entry?;
             while let [next, rest @ ..] = remaining
-                && claims[*next].0 < key.as_ref()
+                && new_keys[*next].0 < key.as_ref()
             {
                 remaining = rest;
             }
-            if remaining.first().is_some_and(|next| claims[*next].0 == key.as_ref()) {
+            if remaining.first().is_some_and(|next| new_keys[*next].0 == key.as_ref()) {
                 return Ok(remaining.first().copied());
             }
             if budget == 0 {
-                done = false;
+                scan_completed = false;
                 break;
             }
             budget -= 1;
         }
-        if done {
+        if scan_completed {
             return Ok(None);
         }
     }
     for i in remaining {
-        if at.txn.latest(at.space, claims[*i].0)?.is_some() {
+        if context.txn.latest(context.space, new_keys[*i].0)?.is_some() {
             return Ok(Some(*i));
         }
     }
@@ -356,5 +362,5 @@ fn find_existing_key(at: WriteContext<'_>, claims: &[(&[u8], &Row)], sorted: &[u
 
 /// Returns true if `old` and `new` differ in an indexed column.
 fn indexed_values_differ(index: &IndexCodec, old: &[Value], new: &[Value]) -> bool {
-    index.columns.iter().any(|(at, _)| old.get(*at) != new.get(*at))
+    index.columns.iter().any(|(position, _)| old.get(*position) != new.get(*position))
 }

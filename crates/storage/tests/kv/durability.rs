@@ -1,6 +1,6 @@
 //! Tests for durability across restarts, crashes and file corruption, and for resource limits.
 
-use super::{TestResult, open, options, read_number, scan_all};
+use super::{TestResult, full_scan_plan, open, options, read_number};
 use atoll_model::ErrorKind;
 use atoll_storage::{Store, StoreOptions, TxnOptions};
 use std::io::{BufRead, BufReader};
@@ -55,14 +55,14 @@ async fn reopening_keeps_data_clock_and_sizes() -> TestResult {
         assert_eq!(store.fragment_size(&space, 5).rows, round as u64);
         let txn = store.begin(TxnOptions { synchronous_commit: false, ..TxnOptions::default() });
         txn.put(&space, b"k", &(round + 1).to_le_bytes())?;
-        txn.count(&space, 5, 1, 10);
+        txn.record_size_change(&space, 5, 1, 10);
         let timestamp = txn.commit().await?;
         assert!(timestamp > last);
         last = timestamp;
         store.close()?;
-        let late = store.begin(TxnOptions::default());
-        late.put(&space, b"k", b"")?;
-        assert_eq!(late.commit().await.map_err(|e| e.kind()), Err(ErrorKind::AdminShutdown));
+        let txn_after_close = store.begin(TxnOptions::default());
+        txn_after_close.put(&space, b"k", b"")?;
+        assert_eq!(txn_after_close.commit().await.map_err(|e| e.kind()), Err(ErrorKind::AdminShutdown));
     }
     Ok(())
 }
@@ -92,19 +92,19 @@ async fn purge_deletes_only_the_given_prefix() -> TestResult {
     txn.put(&space, b"b", b"x")?;
     txn.commit().await?;
     assert_eq!(store.purge(&space, b"a", 0).await?, 25_000);
-    assert_eq!(scan_all(&store.begin(TxnOptions::default()), &space, false), [(b"b".to_vec(), b"x".to_vec())]);
+    assert_eq!(full_scan_plan(&store.begin(TxnOptions::default()), &space, false), [(b"b".to_vec(), b"x".to_vec())]);
     assert_eq!(store.purge(&space, b"a", 0).await?, 0);
     Ok(())
 }
 
 fn files_in(dir: &std::path::Path) -> std::io::Result<Vec<std::path::PathBuf>> {
     let mut files = Vec::new();
-    let mut todo = vec![dir.to_path_buf()];
-    while let Some(next) = todo.pop() {
+    let mut pending_dirs = vec![dir.to_path_buf()];
+    while let Some(next) = pending_dirs.pop() {
         for entry in std::fs::read_dir(next)? {
             let path = entry?.path();
             if path.is_dir() {
-                todo.push(path);
+                pending_dirs.push(path);
             } else {
                 files.extend(path.strip_prefix(dir).map(std::path::Path::to_path_buf));
             }
@@ -134,22 +134,22 @@ async fn corrupt_file_errors_name_the_directory() -> TestResult {
     assert!(files.iter().any(|f| f.display().to_string().contains("tables")), "{files:?}");
     let mut rejected = 0;
     for file in files {
-        let good = std::fs::read(dir.path().join(&file))?;
+        let original = std::fs::read(dir.path().join(&file))?;
         // Corrupt only the LSM engine's table and manifest files. The engine correctly treats a corrupt journal tail as
         // a write torn by a crash.
-        if good.len() < 16 || file.extension().is_some_and(|e| e == "jnl") {
+        if original.len() < 16 || file.extension().is_some_and(|e| e == "jnl") {
             continue;
         }
-        for offset in [good.len() / 3, good.len() - 5] {
+        for offset in [original.len() / 3, original.len() - 5] {
             let copy = tempfile::tempdir()?;
             for name in files_in(dir.path())? {
                 let to = copy.path().join(&name);
                 std::fs::create_dir_all(to.parent().expect("path should have a parent"))?;
                 std::fs::copy(dir.path().join(&name), to)?;
             }
-            let mut bad = good.clone();
-            bad[offset] ^= 0x55;
-            std::fs::write(copy.path().join(&file), &bad)?;
+            let mut corrupted = original.clone();
+            corrupted[offset] ^= 0x55;
+            std::fs::write(copy.path().join(&file), &corrupted)?;
             let outcome = open(copy.path()).and_then(|(store, space)| {
                 let txn = store.begin(TxnOptions::default());
                 txn.scan(&space, Bound::Unbounded, Bound::Unbounded, false)
@@ -189,21 +189,21 @@ async fn distinguishes_corrupt_journal_from_torn_tail() -> TestResult {
         .find(|f| f.extension().is_some_and(|e| e == "jnl"))
         .ok_or("no journal file found")?;
     let journal = dir.path().join(name);
-    let good = std::fs::read(&journal)?;
-    for offset in (0..good.len() * 9 / 10).step_by(good.len() / 40 + 1) {
+    let original = std::fs::read(&journal)?;
+    for offset in (0..original.len() * 9 / 10).step_by(original.len() / 40 + 1) {
         // Corrupt enough bytes to cover a whole batch header, including its lengths and tags.
-        let mut bad = good.clone();
-        bad[offset..offset + 24].iter_mut().for_each(|byte| *byte ^= 0x5a);
-        std::fs::write(&journal, &bad)?;
+        let mut corrupted = original.clone();
+        corrupted[offset..offset + 24].iter_mut().for_each(|byte| *byte ^= 0x5a);
+        std::fs::write(&journal, &corrupted)?;
         let error = open(dir.path()).err().ok_or(format!("corruption at offset {offset} was not detected"))?;
         assert_eq!(error.kind(), ErrorKind::DataCorrupted);
         assert!(error.message().contains(&dir.path().display().to_string()), "{error}");
     }
     // A torn tail loses the last commits but preserves the earlier ones.
-    for cut in [good.len() - 3, good.len() - 5_000] {
-        std::fs::write(&journal, &good[..cut])?;
+    for truncated_len in [original.len() - 3, original.len() - 5_000] {
+        std::fs::write(&journal, &original[..truncated_len])?;
         let (store, space) = open(dir.path())?;
-        let rows = scan_all(&store.begin(TxnOptions::default()), &space, false);
+        let rows = full_scan_plan(&store.begin(TxnOptions::default()), &space, false);
         assert!(rows.len() >= 49 * 20 && rows.len().is_multiple_of(20), "{}", rows.len());
     }
     Ok(())
@@ -216,9 +216,9 @@ pub(super) struct Child {
 }
 
 impl Child {
-    pub(super) fn start(work: &str, dir: &std::path::Path) -> std::io::Result<Child> {
+    pub(super) fn start(test_name: &str, dir: &std::path::Path) -> std::io::Result<Child> {
         let mut process = Command::new(std::env::current_exe()?)
-            .args(["--exact", work, "--ignored", "--nocapture"])
+            .args(["--exact", test_name, "--ignored", "--nocapture"])
             .env("ATOLL_CRASH_DIR", dir)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -273,21 +273,21 @@ async fn killed_processes_lose_no_acknowledged_commit() -> TestResult {
         let store = Store::open(dir.path(), options())?;
         let sites = [store.space("north")?, store.space("south")?];
         let txn = store.begin(TxnOptions::default());
-        let found = read_number(&txn, &sites[0], b"n")?;
+        let recovered = read_number(&txn, &sites[0], b"n")?;
         assert!(
-            found >= acknowledged,
-            "last acknowledged commit is {acknowledged}, but last recovered commit is {found}"
+            recovered >= acknowledged,
+            "last acknowledged commit is {acknowledged}, but last recovered commit is {recovered}"
         );
         for site in &sites {
-            assert_eq!(read_number(&txn, site, b"n")?, found, "the commit should be atomic across both sites");
-            assert_eq!(scan_all(&txn, site, false).len() as i64, found + i64::from(found > 0));
+            assert_eq!(read_number(&txn, site, b"n")?, recovered, "the commit should be atomic across both sites");
+            assert_eq!(full_scan_plan(&txn, site, false).len() as i64, recovered + i64::from(recovered > 0));
         }
     }
     assert!(acknowledged > 10, "{acknowledged}");
     Ok(())
 }
 
-const LOAD: i64 = 2_000;
+const KEYS_PER_LOAD: i64 = 2_000;
 
 /// Loads two sites until the process is killed. Each transaction is large enough to be ingested as separate LSM tables,
 /// and includes a small write to a third site.
@@ -302,7 +302,7 @@ async fn load_child() -> TestResult {
         n += 1;
         let txn = store.begin(TxnOptions::default());
         for site in &sites {
-            for i in 0..LOAD {
+            for i in 0..KEYS_PER_LOAD {
                 // Interleave the keys with existing ones, so that undoing a load has to distinguish them.
                 txn.put_new(site, &[i.to_be_bytes(), n.to_be_bytes()].concat(), &[7; 40])?;
             }
@@ -324,14 +324,14 @@ async fn killed_loads_are_atomic() -> TestResult {
         let store = Store::open(dir.path(), options())?;
         let (sites, count) = ([store.space("north")?, store.space("south")?], store.space("count")?);
         let txn = store.begin(TxnOptions::default());
-        let found = read_number(&txn, &count, b"n")?;
+        let recovered = read_number(&txn, &count, b"n")?;
         assert!(
-            found >= acknowledged,
-            "last acknowledged commit is {acknowledged}, but last recovered commit is {found}"
+            recovered >= acknowledged,
+            "last acknowledged commit is {acknowledged}, but last recovered commit is {recovered}"
         );
         for site in &sites {
             let rows = txn.scan(site, Bound::Unbounded, Bound::Unbounded, false).count() as i64;
-            assert_eq!(rows, found * LOAD, "round {round}");
+            assert_eq!(rows, recovered * KEYS_PER_LOAD, "round {round}");
         }
     }
     assert!(acknowledged > 3, "{acknowledged}");

@@ -72,36 +72,36 @@ async fn releases_locks_of_older_epochs() -> TestResult {
     prepared.lock(0, b"prepared", LockMode::Exclusive, WAIT).await?;
     prepared.lock_run(0, &[b"prepared run"], WAIT).await?;
     prepared.prepare("t").await?;
-    let old = begin(&store, 1);
+    let old_holder = begin(&store, 1);
     for mode in [LockMode::Shared, LockMode::Exclusive] {
-        old.lock(0, b"k", mode, WAIT).await?;
+        old_holder.lock(0, b"k", mode, WAIT).await?;
     }
-    old.lock_run(0, &[b"run a", b"run b"], WAIT).await?;
-    old.put(&space, b"k", b"")?;
-    let (waiting, next) = (begin(&store, 1), begin(&store, 2));
-    let (waited, granted, admitted) = tokio::join!(
+    old_holder.lock_run(0, &[b"run a", b"run b"], WAIT).await?;
+    old_holder.put(&space, b"k", b"")?;
+    let (waiter, new_holder) = (begin(&store, 1), begin(&store, 2));
+    let (wait_result, granted, admit_result) = tokio::join!(
         biased;
-        waiting.lock(0, b"k", LockMode::Exclusive, LockWait::Timeout(Default::default())),
-        next.lock(0, b"k", LockMode::Exclusive, WAIT),
+        waiter.lock(0, b"k", LockMode::Exclusive, LockWait::Timeout(Default::default())),
+        new_holder.lock(0, b"k", LockMode::Exclusive, WAIT),
         store.admit(2),
     );
-    admitted?;
-    assert!(is_fenced(waited) && granted?);
-    assert!(next.lock_run(0, &[b"run a", b"run b"], LockWait::Never).await?);
+    admit_result?;
+    assert!(is_fenced(wait_result) && granted?);
+    assert!(new_holder.lock_run(0, &[b"run a", b"run b"], LockWait::Never).await?);
     for key in [b"prepared".as_slice(), b"prepared run"] {
-        assert!(!next.lock(0, key, LockMode::Shared, LockWait::Never).await?);
+        assert!(!new_holder.lock(0, key, LockMode::Shared, LockWait::Never).await?);
     }
     assert!(
-        is_fenced(old.lock(0, b"free", LockMode::Shared, WAIT).await)
-            && is_fenced(old.lock_run(0, &[b"free"], WAIT).await)
+        is_fenced(old_holder.lock(0, b"free", LockMode::Shared, WAIT).await)
+            && is_fenced(old_holder.lock_run(0, &[b"free"], WAIT).await)
     );
-    assert!(is_fenced(old.commit().await));
-    drop((old, waiting));
+    assert!(is_fenced(old_holder.commit().await));
+    drop((old_holder, waiter));
     assert!(
         !begin(&store, 2).lock(0, b"k", LockMode::Shared, LockWait::Never).await?,
         "the new holder should still have the lock"
     );
-    next.rollback();
+    new_holder.rollback();
     store.finish("t", false, 2).await?;
     assert_eq!(store.locked_keys(), 0);
     Ok(())
@@ -115,14 +115,14 @@ async fn epochs_change_under_load() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
     let store = Arc::new(store);
-    let mut before = 0;
+    let mut initial_value = 0;
     for epoch in 1..20u64 {
         store.admit(epoch).await?;
         let clients: Vec<_> = (0..CLIENTS)
             .map(|client| {
                 let (store, space) = (store.clone(), space.clone());
                 tokio::spawn(async move {
-                    for done in 0i64.. {
+                    for commits in 0i64.. {
                         let txn = begin(&store, epoch);
                         let outcome = async {
                             txn.lock(0, b"k", LockMode::Exclusive, WAIT).await?;
@@ -136,33 +136,36 @@ async fn epochs_change_under_load() -> TestResult {
                             store.finish(&name, true, epoch).await.map(drop)
                         };
                         if let Err(error) = outcome.await {
-                            return (done, error);
+                            return (commits, error);
                         }
                     }
                     unreachable!("the loop ends only with an error")
                 })
             })
             .collect();
-        while read_number(&begin(&store, epoch), &space, b"k")? < before + 20 {
+        while read_number(&begin(&store, epoch), &space, b"k")? < initial_value + 20 {
             tokio::task::yield_now().await;
         }
         store.admit(epoch + 1).await?;
-        let then = read_number(&begin(&store, epoch), &space, b"k")?;
-        let mut done = 0;
+        let value_at_fence = read_number(&begin(&store, epoch), &space, b"k")?;
+        let mut commits = 0;
         for client in clients {
-            let (own, error) = client.await?;
+            let (client_commits, error) = client.await?;
             assert_eq!(error.kind(), ErrorKind::CoordinatorChanged, "{error}");
-            done += own;
+            commits += client_commits;
         }
-        assert_eq!((read_number(&begin(&store, epoch), &space, b"k")?, before + done), (then, then));
+        assert_eq!(
+            (read_number(&begin(&store, epoch), &space, b"k")?, initial_value + commits),
+            (value_at_fence, value_at_fence)
+        );
         // At most one transaction held the lock and was prepared but not committed. The new coordinator commits it.
         let in_doubt = store.prepared();
         assert!(in_doubt.len() <= 1);
         for (name, _) in &in_doubt {
             assert!(store.finish(name, true, epoch + 1).await?);
         }
-        before = then + in_doubt.len() as i64;
-        assert_eq!((read_number(&begin(&store, epoch), &space, b"k")?, store.locked_keys()), (before, 0));
+        initial_value = value_at_fence + in_doubt.len() as i64;
+        assert_eq!((read_number(&begin(&store, epoch), &space, b"k")?, store.locked_keys()), (initial_value, 0));
     }
     Ok(())
 }

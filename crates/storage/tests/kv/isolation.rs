@@ -1,6 +1,6 @@
 //! Tests for the anomalies that each isolation level prevents or allows.
 
-use super::{TestResult, WAIT, open, options, parse, put, read_number, scan_all, with_isolation};
+use super::{TestResult, WAIT, full_scan_plan, open, options, parse, put, read_number, write_context};
 use atoll_model::ErrorKind;
 use atoll_storage::{Isolation, LockMode, Store, TxnOptions};
 use std::ops::Bound;
@@ -19,14 +19,14 @@ async fn transfers_preserve_the_sum_in_every_snapshot() -> TestResult {
                 put(&store, site, &account.to_be_bytes(), 100).await?;
             }
         }
-        let until = Instant::now() + Duration::from_millis(700);
+        let deadline = Instant::now() + Duration::from_millis(700);
         let mut tasks = Vec::new();
         for client in 0..6u64 {
             let (store, sites) = (store.clone(), sites.clone());
             tasks.push(tokio::spawn(async move {
                 let mut committed = 0;
                 let mut random = client + 1;
-                while Instant::now() < until {
+                while Instant::now() < deadline {
                     let mut next = |bound: u64| {
                         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                         (random >> 33) % bound
@@ -35,7 +35,7 @@ async fn transfers_preserve_the_sum_in_every_snapshot() -> TestResult {
                     if from == to {
                         continue;
                     }
-                    let txn = store.begin(with_isolation(isolation));
+                    let txn = store.begin(write_context(isolation));
                     let step = async {
                         for (account, change) in [(from, -1), (to, 1)] {
                             let (site, key) = (&sites[account.0 as usize], account.1.to_be_bytes());
@@ -57,9 +57,9 @@ async fn transfers_preserve_the_sum_in_every_snapshot() -> TestResult {
             }));
         }
         let mut snapshots = 0;
-        while Instant::now() < until {
-            let txn = store.begin(TxnOptions { read_only: true, ..with_isolation(isolation) });
-            let sum: i64 = sites.iter().flat_map(|s| scan_all(&txn, s, false)).map(|(_, v)| parse(&v)).sum();
+        while Instant::now() < deadline {
+            let txn = store.begin(TxnOptions { read_only: true, ..write_context(isolation) });
+            let sum: i64 = sites.iter().flat_map(|s| full_scan_plan(&txn, s, false)).map(|(_, v)| parse(&v)).sum();
             assert_eq!(sum, 1600, "{isolation:?}");
             snapshots += 1;
             tokio::task::yield_now().await;
@@ -80,7 +80,7 @@ async fn lost_update_per_level() -> TestResult {
     let (store, space) = open(dir.path())?;
     put(&store, &space, b"k", 10).await?;
     for isolation in [Isolation::RepeatableRead, Isolation::Serializable] {
-        let (a, b) = (store.begin(with_isolation(isolation)), store.begin(with_isolation(isolation)));
+        let (a, b) = (store.begin(write_context(isolation)), store.begin(write_context(isolation)));
         assert_eq!(read_number(&a, &space, b"k")?, read_number(&b, &space, b"k")?);
         a.lock(0, b"k", LockMode::Exclusive, WAIT).await?;
         assert!(!a.changed(&space, b"k")?);
@@ -102,7 +102,7 @@ async fn lost_update_per_level() -> TestResult {
     b.begin_statement();
     assert_eq!(read_number(&b, &space, b"k")?, 20);
     // A deletion also counts as a change.
-    let (a, b) = (store.begin(TxnOptions::default()), store.begin(with_isolation(Isolation::RepeatableRead)));
+    let (a, b) = (store.begin(TxnOptions::default()), store.begin(write_context(Isolation::RepeatableRead)));
     a.delete(&space, b"k")?;
     a.commit().await?;
     assert!(b.changed(&space, b"k").is_err());
@@ -115,24 +115,24 @@ async fn lost_update_per_level() -> TestResult {
 async fn write_skew_per_level() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
-    for (isolation, forbidden) in [(Isolation::RepeatableRead, false), (Isolation::Serializable, true)] {
+    for (isolation, should_fail) in [(Isolation::RepeatableRead, false), (Isolation::Serializable, true)] {
         for by_range in [false, true] {
             put(&store, &space, b"alice", 1).await?;
             put(&store, &space, b"bob", 1).await?;
-            let (a, b) = (store.begin(with_isolation(isolation)), store.begin(with_isolation(isolation)));
-            for (txn, me) in [(&a, b"alice".as_slice()), (&b, b"bob")] {
+            let (a, b) = (store.begin(write_context(isolation)), store.begin(write_context(isolation)));
+            for (txn, doctor) in [(&a, b"alice".as_slice()), (&b, b"bob")] {
                 let on_call: i64 = if by_range {
-                    scan_all(txn, &space, false).iter().map(|(_, v)| parse(v)).sum()
+                    full_scan_plan(txn, &space, false).iter().map(|(_, v)| parse(v)).sum()
                 } else {
                     read_number(txn, &space, b"alice")? + read_number(txn, &space, b"bob")?
                 };
                 assert_eq!(on_call, 2);
-                txn.lock(0, me, LockMode::Exclusive, WAIT).await?;
-                txn.put(&space, me, &0i64.to_le_bytes())?;
+                txn.lock(0, doctor, LockMode::Exclusive, WAIT).await?;
+                txn.put(&space, doctor, &0i64.to_le_bytes())?;
             }
             a.commit().await?;
             let second = b.commit().await.map_err(|e| e.kind());
-            assert_eq!(second.is_err(), forbidden, "{isolation:?} {by_range} {second:?}");
+            assert_eq!(second.is_err(), should_fail, "{isolation:?} {by_range} {second:?}");
             assert!(second.is_ok() || second == Err(ErrorKind::SerializationFailure));
         }
     }
@@ -145,7 +145,7 @@ async fn serializable_prevents_phantoms() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
     let (a, b) =
-        (store.begin(with_isolation(Isolation::Serializable)), store.begin(with_isolation(Isolation::Serializable)));
+        (store.begin(write_context(Isolation::Serializable)), store.begin(write_context(Isolation::Serializable)));
     for txn in [&a, &b] {
         assert_eq!(txn.scan(&space, Bound::Included(b"m"), Bound::Excluded(b"n"), false).count(), 0);
     }
@@ -155,7 +155,7 @@ async fn serializable_prevents_phantoms() -> TestResult {
     assert_eq!(b.commit().await.map_err(|e| e.kind()), Err(ErrorKind::SerializationFailure));
     // Transactions on disjoint ranges do not conflict.
     let (a, b) =
-        (store.begin(with_isolation(Isolation::Serializable)), store.begin(with_isolation(Isolation::Serializable)));
+        (store.begin(write_context(Isolation::Serializable)), store.begin(write_context(Isolation::Serializable)));
     assert_eq!(a.scan(&space, Bound::Included(b"p"), Bound::Excluded(b"q"), false).count(), 0);
     assert_eq!(b.scan(&space, Bound::Included(b"r"), Bound::Excluded(b"s"), false).count(), 0);
     a.put(&space, b"p1", b"x")?;
@@ -178,22 +178,22 @@ async fn serializable_histories_are_serial() -> TestResult {
         let (store, space) = (store.clone(), space.clone());
         tasks.push(tokio::spawn(async move {
             let (from, to) = if client % 2 == 0 { (b"x", b"y") } else { (b"y", b"x") };
-            let mut done = 0;
+            let mut commits = 0;
             for _ in 0..150 {
-                let txn = store.begin(with_isolation(Isolation::Serializable));
+                let txn = store.begin(write_context(Isolation::Serializable));
                 let other = read_number(&txn, &space, from)?;
                 txn.lock(0, to, LockMode::Exclusive, WAIT).await?;
                 txn.put(&space, to, &(other + 1).to_le_bytes())?;
-                done += u32::from(txn.commit().await.is_ok());
+                commits += u32::from(txn.commit().await.is_ok());
             }
-            Ok::<u32, atoll_model::Error>(done)
+            Ok::<u32, atoll_model::Error>(commits)
         }));
     }
-    let mut done = 0;
+    let mut commits = 0;
     for task in tasks {
-        done += task.await??;
+        commits += task.await??;
     }
-    assert!(done > 50, "{done}");
+    assert!(commits > 50, "{commits}");
     let txn = store.begin(TxnOptions::default());
     assert_eq!((read_number(&txn, &space, b"x")? - read_number(&txn, &space, b"y")?).abs(), 1);
     Ok(())

@@ -1,6 +1,6 @@
 //! Tests for bulk loads that are much larger than the transaction memory limit.
 
-use super::{TestResult, WAIT, options, put, scan_all};
+use super::{TestResult, WAIT, full_scan_plan, options, put};
 use atoll_model::{ErrorKind, Result};
 use atoll_storage::{LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use std::collections::BTreeMap;
@@ -35,10 +35,10 @@ async fn load(txn: &Txn, space: &Arc<Space>, numbers: Range<u32>) -> Result<Map>
 }
 
 fn assert_contents(txn: &Txn, space: &Arc<Space>, expected: &Map) -> Result<()> {
-    assert!(scan_all(txn, space, false).into_iter().eq(expected.clone()));
-    assert!(scan_all(txn, space, true).into_iter().rev().eq(expected.clone()));
+    assert!(full_scan_plan(txn, space, false).into_iter().eq(expected.clone()));
+    assert!(full_scan_plan(txn, space, true).into_iter().rev().eq(expected.clone()));
     for key in (0..2 * ROWS).step_by(97).map(key) {
-        assert_eq!(txn.get(space, &key)?.map(|found| found.payload().to_vec()).as_ref(), expected.get(&key));
+        assert_eq!(txn.get(space, &key)?.map(|stored| stored.payload().to_vec()).as_ref(), expected.get(&key));
     }
     let (lower, upper) = (key(70_000).min(key(80_000)), key(70_000).max(key(80_000)));
     let bounds = (Bound::Excluded(&lower[..]), Bound::Included(&upper[..]));
@@ -61,12 +61,12 @@ async fn spilled_load_supports_reads_updates_savepoints_and_commit() -> TestResu
         expected.remove(&key(50_001));
         txn.put_new(&space, b"old", b"again")?;
         expected.insert(b"old".to_vec(), b"again".to_vec());
-        let mark = txn.savepoint();
+        let savepoint = txn.savepoint();
         txn.delete(&space, &key(50_002))?;
         load(&txn, &space, ROWS..ROWS + 30_000).await?;
-        txn.rollback_to(mark);
+        txn.rollback_to(savepoint);
         assert_contents(&txn, &space, &expected)?;
-        assert_eq!(scan_all(&store.begin(TxnOptions::default()), &space, false).len(), 1);
+        assert_eq!(full_scan_plan(&store.begin(TxnOptions::default()), &space, false).len(), 1);
         if prepares {
             txn.prepare("load").await?
         } else {
@@ -110,13 +110,14 @@ async fn escalated_locks_block_others_and_respect_existing_locks() -> TestResult
     assert!(other.lock(2, b"parent", Shared, LockWait::Never).await?);
     assert!(!other.lock(2, b"parent", Exclusive, LockWait::Never).await?);
 
-    let closes_the_cycle = async {
+    let deadlocking_request = async {
         let outcome = loader.lock(1, &other_key, Exclusive, WAIT).await;
         loader.rollback();
         outcome
     };
-    let (waited, closed) = tokio::join!(biased; other.lock(1, &loaded, Exclusive, WAIT), closes_the_cycle);
-    assert_eq!((waited?, closed.map_err(|error| error.kind())), (true, Err(ErrorKind::Deadlock)));
+    let (wait_result, deadlock_result) =
+        tokio::join!(biased; other.lock(1, &loaded, Exclusive, WAIT), deadlocking_request);
+    assert_eq!((wait_result?, deadlock_result.map_err(|error| error.kind())), (true, Err(ErrorKind::Deadlock)));
     other.rollback();
     assert_eq!(store.locked_keys(), 0);
     Ok(())

@@ -14,23 +14,23 @@ async fn detects_deadlock_immediately() -> TestResult {
     for (i, txn) in txns.iter().enumerate() {
         txn.lock(0, &[i as u8], LockMode::Exclusive, WAIT).await?;
     }
-    let waiting: Vec<_> = (0..2)
+    let waiters: Vec<_> = (0..2)
         .map(|i: usize| {
             let txn = txns[i].clone();
             tokio::spawn(async move { txn.lock(0, &[i as u8 + 1], LockMode::Exclusive, WAIT).await })
         })
         .collect();
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let error =
         txns[2].lock(0, &[0], LockMode::Exclusive, WAIT).await.expect_err("this request should close the wait cycle");
     assert_eq!(error.kind(), ErrorKind::Deadlock);
-    assert!(began.elapsed() < Duration::from_secs(5));
+    assert!(started_at.elapsed() < Duration::from_secs(5));
     txns[2].rollback();
-    let mut waiting = waiting.into_iter();
-    assert!(waiting.next_back().expect("second").await??);
+    let mut waiters = waiters.into_iter();
+    assert!(waiters.next_back().expect("second").await??);
     txns[1].rollback();
-    assert!(waiting.next().expect("first").await??);
+    assert!(waiters.next().expect("first").await??);
     txns[0].rollback();
     assert_eq!(store.locked_keys(), 0);
     Ok(())
@@ -61,8 +61,8 @@ async fn lock_waits_time_out_or_are_cancelled() -> TestResult {
     let (store, _) = open(dir.path())?;
     let (a, b) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
     assert!(a.lock(7, b"k", LockMode::Exclusive, WAIT).await?);
-    let short = LockWait::Timeout(Duration::from_millis(30));
-    let error = b.lock(7, b"k", LockMode::Shared, short).await.expect_err("held");
+    let short_timeout = LockWait::Timeout(Duration::from_millis(30));
+    let error = b.lock(7, b"k", LockMode::Shared, short_timeout).await.expect_err("held");
     assert_eq!(error.kind(), ErrorKind::LockTimeout);
     assert!(!b.lock(7, b"k", LockMode::Shared, LockWait::Never).await?);
     assert!(
@@ -81,7 +81,7 @@ async fn lock_waits_time_out_or_are_cancelled() -> TestResult {
     Ok(())
 }
 
-async fn lock_run(txn: &Txn, from: u8, to: u8, wait: LockWait) -> atoll_model::Result<bool> {
+async fn lock_key_range(txn: &Txn, from: u8, to: u8, wait: LockWait) -> atoll_model::Result<bool> {
     let keys: Vec<[u8; 1]> = (from..to).map(|key| [key]).collect();
     let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
     txn.lock_run(0, &keys, wait).await
@@ -95,7 +95,7 @@ async fn bulk_locks_behave_like_single_locks() -> TestResult {
     assert!(b.lock(0, &[7], LockMode::Shared, WAIT).await?);
     let load = tokio::spawn({
         let a = a.clone();
-        async move { lock_run(&a, 0, 10, WAIT).await }
+        async move { lock_key_range(&a, 0, 10, WAIT).await }
     });
     tokio::time::sleep(Duration::from_millis(50)).await;
     // The bulk request waits only for key 7. It already holds its other keys.
@@ -115,13 +115,16 @@ async fn bulk_locks_behave_like_single_locks() -> TestResult {
         a.lock(0, &[5], LockMode::Exclusive, LockWait::Never).await?,
         "transaction `a` should already hold this lock"
     );
-    assert!(!lock_run(&a, 5, 6, LockWait::Never).await? || a.lock(0, &[5], LockMode::Shared, WAIT).await?);
+    assert!(!lock_key_range(&a, 5, 6, LockWait::Never).await? || a.lock(0, &[5], LockMode::Shared, WAIT).await?);
     let c = Arc::new(store.begin(TxnOptions::default()));
-    let short = LockWait::Timeout(Duration::from_millis(30));
-    assert_eq!(c.lock(0, &[2], LockMode::Shared, short).await.map_err(|e| e.kind()), Err(ErrorKind::LockTimeout));
+    let short_timeout = LockWait::Timeout(Duration::from_millis(30));
+    assert_eq!(
+        c.lock(0, &[2], LockMode::Shared, short_timeout).await.map_err(|e| e.kind()),
+        Err(ErrorKind::LockTimeout)
+    );
     let overlapping = tokio::spawn({
         let c = c.clone();
-        async move { lock_run(&c, 8, 20, WAIT).await }
+        async move { lock_key_range(&c, 8, 20, WAIT).await }
     });
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!overlapping.is_finished());
@@ -144,14 +147,14 @@ async fn bulk_locks_detect_conflicting_single_locks() -> TestResult {
             assert!(b.lock(0, &[(key % 256) as u8], LockMode::Exclusive, LockWait::Never).await?);
             assert!(b.lock(1, &[(key % 256) as u8], LockMode::Exclusive, LockWait::Never).await?);
         }
-        assert!(!lock_run(&a, 90, 110, LockWait::Never).await?, "{held}");
+        assert!(!lock_key_range(&a, 90, 110, LockWait::Never).await?, "{held}");
         assert!(
             !b.lock(0, &[90], LockMode::Shared, LockWait::Never).await?,
             "transaction `a` should hold the keys that did not conflict"
         );
-        assert!(lock_run(&a, 60, 99, LockWait::Never).await?, "{held}");
+        assert!(lock_key_range(&a, 60, 99, LockWait::Never).await?, "{held}");
         drop(b);
-        assert!(lock_run(&a, 90, 110, LockWait::Never).await?, "{held}");
+        assert!(lock_key_range(&a, 90, 110, LockWait::Never).await?, "{held}");
     }
     assert_eq!(store.locked_keys(), 0);
     Ok(())

@@ -30,7 +30,7 @@ fn open(dir: &std::path::Path) -> Result<(Store, Arc<Space>), atoll_model::Error
     Ok((store, space))
 }
 
-fn with_isolation(isolation: Isolation) -> TxnOptions {
+fn write_context(isolation: Isolation) -> TxnOptions {
     TxnOptions { isolation, ..TxnOptions::default() }
 }
 
@@ -48,7 +48,7 @@ async fn put(store: &Store, space: &Arc<Space>, key: &[u8], value: i64) -> Resul
     txn.commit().await
 }
 
-fn scan_all(txn: &Txn, space: &Arc<Space>, reverse: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn full_scan_plan(txn: &Txn, space: &Arc<Space>, reverse: bool) -> Vec<(Vec<u8>, Vec<u8>)> {
     txn.scan(space, Bound::Unbounded, Bound::Unbounded, reverse)
         .map(|e| e.map(|(k, v)| (k.to_vec(), v.payload().to_vec())).expect("scan"))
         .collect()

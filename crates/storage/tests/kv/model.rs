@@ -1,6 +1,6 @@
 //! A model test that compares a single client's operations with a sorted map.
 
-use super::{options, scan_all};
+use super::{full_scan_plan, options};
 use atoll_storage::{Store, StoreOptions, TxnOptions};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -41,19 +41,19 @@ proptest! {
 
     /// Compares writes, savepoints, scans in both directions, commits and restarts with a sorted map.
     #[test]
-    fn behaves_as_a_map(steps in prop::collection::vec(step(), 1..120), memory in prop::sample::select(vec![1 << 20, 1 << 30])) {
+    fn behaves_as_a_map(steps in prop::collection::vec(step(), 1..120), memory_limit in prop::sample::select(vec![1 << 20, 1 << 30])) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
         let dir = tempfile::tempdir().expect("directory");
         // With the low memory limit, loads spill to disk.
         let open = |dir| {
-            let store = Store::open(dir, StoreOptions { transaction_bytes: memory, ..options() })?;
+            let store = Store::open(dir, StoreOptions { transaction_bytes: memory_limit, ..options() })?;
             store.space("main").map(|space| (store, space))
         };
         let (mut store, mut space) = open(dir.path()).expect("open");
         let mut txn = store.begin(TxnOptions::default());
         let mut committed = Map::new();
         let mut model = committed.clone();
-        let mut marks: Vec<(u64, Map)> = Vec::new();
+        let mut savepoints: Vec<(u64, Map)> = Vec::new();
         let mut loads = 0;
         for step in steps {
             match step {
@@ -66,7 +66,7 @@ proptest! {
                     model.remove(&vec![k]);
                 }
                 // The first writes after each savepoint stay in memory, so more loads would exceed the limit.
-                Step::Load if marks.len() > 2 && memory == 1 << 20 => {}
+                Step::Load if savepoints.len() > 2 && memory_limit == 1 << 20 => {}
                 Step::Load => {
                     loads += 1;
                     for n in 0..1_500u16 {
@@ -75,28 +75,28 @@ proptest! {
                         model.insert(key, vec![loads; 250]);
                     }
                 }
-                Step::Savepoint => marks.push((txn.savepoint(), model.clone())),
-                Step::RollbackTo(n) if !marks.is_empty() => {
-                    marks.truncate(usize::from(n) % marks.len() + 1);
-                    let (mark, then) = marks.last().expect("there should be a savepoint");
-                    txn.rollback_to(*mark);
-                    model = then.clone();
+                Step::Savepoint => savepoints.push((txn.savepoint(), model.clone())),
+                Step::RollbackTo(n) if !savepoints.is_empty() => {
+                    savepoints.truncate(usize::from(n) % savepoints.len() + 1);
+                    let (savepoint, saved_model) = savepoints.last().expect("there should be a savepoint");
+                    txn.rollback_to(*savepoint);
+                    model = saved_model.clone();
                 }
                 Step::RollbackTo(_) => {}
                 Step::Commit => {
                     runtime.block_on(txn.commit()).expect("commit");
                     committed = model.clone();
                     txn = store.begin(TxnOptions::default());
-                    marks.clear();
+                    savepoints.clear();
                 }
                 Step::Rollback => {
                     txn.rollback();
                     model = committed.clone();
                     txn = store.begin(TxnOptions::default());
-                    marks.clear();
+                    savepoints.clear();
                 }
                 Step::Scan(a, b, reverse) => {
-                    let found: Vec<_> = txn
+                    let actual: Vec<_> = txn
                         .scan(&space, Bound::Included(&[a]), Bound::Excluded(&[b]), reverse)
                         .map(|e| e.map(|(k, v)| (k.to_vec(), v.payload().to_vec())).expect("scan"))
                         .collect();
@@ -108,7 +108,7 @@ proptest! {
                     if reverse {
                         expected.reverse();
                     }
-                    prop_assert_eq!(found, expected);
+                    prop_assert_eq!(actual, expected);
                 }
                 Step::Reopen => {
                     drop(txn);
@@ -117,16 +117,16 @@ proptest! {
                     (store, space) = open(dir.path()).expect("reopen");
                     txn = store.begin(TxnOptions::default());
                     model = committed.clone();
-                    marks.clear();
+                    savepoints.clear();
                 }
             }
             for k in 0..20u8 {
-                let found = txn.get(&space, &[k]).expect("get").map(|v| v.payload().to_vec());
-                prop_assert_eq!(found.as_ref(), model.get(&vec![k]));
+                let actual = txn.get(&space, &[k]).expect("get").map(|v| v.payload().to_vec());
+                prop_assert_eq!(actual.as_ref(), model.get(&vec![k]));
             }
         }
         let forward: Vec<_> = model.into_iter().collect();
-        prop_assert_eq!(scan_all(&txn, &space, false), forward.clone());
-        prop_assert_eq!(scan_all(&txn, &space, true), forward.into_iter().rev().collect::<Vec<_>>());
+        prop_assert_eq!(full_scan_plan(&txn, &space, false), forward.clone());
+        prop_assert_eq!(full_scan_plan(&txn, &space, true), forward.into_iter().rev().collect::<Vec<_>>());
     }
 }

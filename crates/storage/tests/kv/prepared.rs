@@ -2,7 +2,7 @@
 //! restarts.
 
 use super::durability::Child;
-use super::{TestResult, open, options, put, read_number, scan_all, with_isolation};
+use super::{TestResult, full_scan_plan, open, options, put, read_number, write_context};
 use atoll_model::ErrorKind;
 use atoll_storage::{Isolation, LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
 use std::ops::Bound;
@@ -16,8 +16,8 @@ fn prepared_names(store: &Store) -> Vec<String> {
 }
 
 /// Returns true if the lock can be acquired without waiting.
-async fn is_lock_free(store: &Store, locks: u64, key: &[u8], mode: LockMode) -> atoll_model::Result<bool> {
-    store.begin(TxnOptions::default()).lock(locks, key, mode, LockWait::Never).await
+async fn is_lock_free(store: &Store, namespace: u64, key: &[u8], mode: LockMode) -> atoll_model::Result<bool> {
+    store.begin(TxnOptions::default()).lock(namespace, key, mode, LockWait::Never).await
 }
 
 fn error_kind<T>(outcome: atoll_model::Result<T>) -> Option<ErrorKind> {
@@ -36,7 +36,7 @@ async fn prepared_writes_locks_and_sizes_persist_until_finished() -> TestResult 
     txn.delete(&space, b"old")?;
     txn.put(&space, b"new", &2i64.to_le_bytes())?;
     txn.put(&store.space("other")?, b"empty", b"")?;
-    txn.count(&space, 5, 7, 70);
+    txn.record_size_change(&space, 5, 7, 70);
     txn.prepare("t").await?;
     assert_eq!(
         error_kind(txn.lock(0, b"late", LockMode::Shared, LockWait::Never).await),
@@ -55,7 +55,7 @@ async fn prepared_writes_locks_and_sizes_persist_until_finished() -> TestResult 
         let prepared = store.prepared();
         assert!(&*prepared[0].0 == "t" && now - prepared[0].1 < 60_000_000, "{prepared:?}");
         assert_eq!(store.in_doubt_fragments(), [5].into());
-        assert_eq!(scan_all(&store.begin(TxnOptions::default()), &space, false).len(), 1);
+        assert_eq!(full_scan_plan(&store.begin(TxnOptions::default()), &space, false).len(), 1);
         assert_eq!(store.fragment_size(&space, 5).rows, 0);
         for key in [b"a", b"b"] {
             assert!(!is_lock_free(&store, 3, key, LockMode::Shared).await?);
@@ -67,17 +67,17 @@ async fn prepared_writes_locks_and_sizes_persist_until_finished() -> TestResult 
         );
         assert!(is_lock_free(&store, 0, b"late", LockMode::Exclusive).await?);
     }
-    let waiting = store.begin(TxnOptions::default());
-    let (granted, found) =
-        tokio::join!(waiting.lock(0, b"old", LockMode::Exclusive, super::WAIT), store.finish("t", true, 0));
-    assert!(granted? && found?);
-    assert!(waiting.latest(&space, b"old")?.is_none(), "the next lock holder should see the previous holder's commit");
+    let waiter = store.begin(TxnOptions::default());
+    let (granted, was_prepared) =
+        tokio::join!(waiter.lock(0, b"old", LockMode::Exclusive, super::WAIT), store.finish("t", true, 0));
+    assert!(granted? && was_prepared?);
+    assert!(waiter.latest(&space, b"old")?.is_none(), "the next lock holder should see the previous holder's commit");
     assert_eq!(read_number(&store.begin(TxnOptions::default()), &space, b"new")?, 2);
     let other = store.space("other")?;
-    assert_eq!(scan_all(&store.begin(TxnOptions::default()), &other, false), [(b"empty".to_vec(), vec![])]);
+    assert_eq!(full_scan_plan(&store.begin(TxnOptions::default()), &other, false), [(b"empty".to_vec(), vec![])]);
     assert_eq!(store.fragment_size(&space, 5).rows, 7);
     assert!(!store.finish("t", true, 0).await? && !store.finish("t", false, 0).await?);
-    drop(waiting);
+    drop(waiter);
     assert_eq!((store.locked_keys(), prepared_names(&store).len()), (0, 0));
     drop((space, other, store));
     assert!(prepared_names(&open(dir.path())?.0).is_empty());
@@ -114,7 +114,7 @@ async fn rolled_back_transactions_leave_no_state() -> TestResult {
     for name in ["locked", "written"] {
         assert!(store.finish(name, false, 0).await?);
     }
-    assert!(scan_all(&store.begin(TxnOptions::default()), &space, false).is_empty());
+    assert!(full_scan_plan(&store.begin(TxnOptions::default()), &space, false).is_empty());
     assert_eq!(store.locked_keys(), 0);
     Ok(())
 }
@@ -128,9 +128,9 @@ async fn orders_requests_for_same_name_within_group_commit() -> TestResult {
         let (a, b) = (store.begin(TxnOptions::default()), store.begin(TxnOptions::default()));
         a.put(&space, b"a", &n.to_le_bytes())?;
         b.put(&space, b"b", &n.to_le_bytes())?;
-        let (first, ended, second) = tokio::join!(a.prepare("t"), store.finish("t", true, 0), b.prepare("t"));
+        let (first, finish_result, second) = tokio::join!(a.prepare("t"), store.finish("t", true, 0), b.prepare("t"));
         first?;
-        assert!(ended?);
+        assert!(finish_result?);
         second?;
         if n % 10 == 0 {
             drop((a, b, space, store));
@@ -150,11 +150,12 @@ const ROWS: u32 = 60_000;
 /// separate LSM tables.
 async fn prepare_large(store: &Store) -> TestResult {
     let txn = store.begin(TxnOptions::default());
-    for (site, locks) in [("north", 1), ("south", 2)] {
+    for (site, namespace) in [("north", 1), ("south", 2)] {
         let space = store.space(site)?;
         let keys: Vec<_> = (0..ROWS).map(u32::to_be_bytes).collect();
         for chunk in keys.chunks(1_000) {
-            txn.lock_run(locks, &chunk.iter().map(<[u8; 4]>::as_slice).collect::<Vec<_>>(), LockWait::Never).await?;
+            txn.lock_run(namespace, &chunk.iter().map(<[u8; 4]>::as_slice).collect::<Vec<_>>(), LockWait::Never)
+                .await?;
         }
         keys.iter().try_for_each(|key| txn.put_new(&space, key, &[7; 40]))?;
     }
@@ -185,8 +186,10 @@ async fn large_prepared_transaction_survives_restart() -> TestResult {
         let space = store.space(site)?;
         assert_eq!(txn.scan(&space, Bound::Unbounded, Bound::Unbounded, false).count(), ROWS as usize);
     }
-    assert!(scan_all(&txn, &space, false).iter().all(|(key, value)| value.len() == 700_000 && value[0] == key[0]));
-    assert_eq!((scan_all(&txn, &space, false).len(), store.locked_keys()), (8, 0));
+    assert!(
+        full_scan_plan(&txn, &space, false).iter().all(|(key, value)| value.len() == 700_000 && value[0] == key[0])
+    );
+    assert_eq!((full_scan_plan(&txn, &space, false).len(), store.locked_keys()), (8, 0));
     Ok(())
 }
 
@@ -194,7 +197,9 @@ async fn large_prepared_transaction_survives_restart() -> TestResult {
 type RecordChunk = (Vec<u8>, Vec<u8>);
 
 /// Reads the chunks of all prepare records in a closed store.
-fn records(dir: &std::path::Path) -> Result<(fjall::Database, fjall::Keyspace, Vec<RecordChunk>), fjall::Error> {
+fn read_prepare_records(
+    dir: &std::path::Path,
+) -> Result<(fjall::Database, fjall::Keyspace, Vec<RecordChunk>), fjall::Error> {
     let db = fjall::Database::builder(dir.join("lsm")).open()?;
     let records = db.keyspace("prepared", fjall::KeyspaceCreateOptions::default)?;
     let chunks = records.iter().map(|chunk| chunk.into_inner().map(|(key, value)| (key.to_vec(), value.to_vec())));
@@ -210,13 +215,13 @@ async fn corrupt_prepare_record_error_names_the_transaction() -> TestResult {
     put_values(&txn, &space)?;
     txn.prepare("large").await?;
     drop((txn, space, store));
-    let chunks = records(dir.path())?.2;
+    let chunks = read_prepare_records(dir.path())?.2;
     assert!(chunks.len() > 3 && chunks.iter().all(|(_, chunk)| chunk.len() < 2 << 20), "{}", chunks.len());
     let middle = chunks.len() / 2;
-    let error_after = |change: &dyn Fn(&mut Vec<u8>)| -> Result<_, Box<dyn std::error::Error>> {
-        let (db, records, _) = records(dir.path())?;
-        let (key, good) = &chunks[middle];
-        let mut bad = good.clone();
+    let error_after_corruption = |change: &dyn Fn(&mut Vec<u8>)| -> Result<_, Box<dyn std::error::Error>> {
+        let (db, records, _) = read_prepare_records(dir.path())?;
+        let (key, original) = &chunks[middle];
+        let mut bad = original.clone();
         change(&mut bad);
         records.remove(key.clone())?;
         if !bad.is_empty() {
@@ -228,25 +233,25 @@ async fn corrupt_prepare_record_error_names_the_transaction() -> TestResult {
             error.message().contains("\"large\"") && error.message().contains(&dir.path().display().to_string()),
             "{error}"
         );
-        let (db, records, _) = self::records(dir.path())?;
-        records.insert(key.clone(), good.clone())?;
+        let (db, records, _) = read_prepare_records(dir.path())?;
+        records.insert(key.clone(), original.clone())?;
         drop((records, db));
         Ok(error.kind())
     };
-    assert_eq!(error_after(&|chunk| chunk.clear())?, ErrorKind::DataCorrupted);
-    assert_eq!(error_after(&|chunk| chunk.truncate(1_000))?, ErrorKind::DataCorrupted);
-    assert_eq!(error_after(&|chunk| chunk[500] ^= 1)?, ErrorKind::DataCorrupted);
-    assert_eq!(error_after(&|chunk| chunk[4] += 1)?, ErrorKind::NotSupported);
+    assert_eq!(error_after_corruption(&|chunk| chunk.clear())?, ErrorKind::DataCorrupted);
+    assert_eq!(error_after_corruption(&|chunk| chunk.truncate(1_000))?, ErrorKind::DataCorrupted);
+    assert_eq!(error_after_corruption(&|chunk| chunk[500] ^= 1)?, ErrorKind::DataCorrupted);
+    assert_eq!(error_after_corruption(&|chunk| chunk[4] += 1)?, ErrorKind::NotSupported);
     assert_eq!(prepared_names(&open(dir.path())?.0), ["large"]);
 
     // A crash during the prepare leaves a record without its last chunk. Such a transaction was never prepared.
-    let (db, records, _) = records(dir.path())?;
+    let (db, records, _) = read_prepare_records(dir.path())?;
     records.remove(chunks[chunks.len() - 1].0.clone())?;
     drop((records, db));
     let (store, _) = open(dir.path())?;
     assert_eq!((prepared_names(&store).len(), store.locked_keys()), (0, 0));
     drop(store);
-    assert!(self::records(dir.path())?.2.is_empty());
+    assert!(read_prepare_records(dir.path())?.2.is_empty());
     Ok(())
 }
 
@@ -290,30 +295,30 @@ async fn prepared_transactions_survive_kill() -> TestResult {
         let store = Store::open(dir.path(), options())?;
         let sites = [store.space("north")?, store.space("south")?];
         let committed = read_number(&store.begin(TxnOptions::default()), &sites[0], b"n")?;
-        let (stays, prepared): (Vec<String>, Vec<String>) =
+        let (long_lived, prepared): (Vec<String>, Vec<String>) =
             prepared_names(&store).into_iter().partition(|name| name == "stays");
         assert!(prepared.is_empty() || prepared == [(committed + 1).to_string()], "{prepared:?} after {committed}");
         assert_eq!(is_lock_free(&store, 0, b"n", LockMode::Shared).await?, prepared.is_empty());
-        assert_eq!(is_lock_free(&store, 0, b"stays", LockMode::Shared).await?, stays.is_empty());
-        assert!(acknowledged == 0 || stays.len() == 1);
+        assert_eq!(is_lock_free(&store, 0, b"stays", LockMode::Shared).await?, long_lived.is_empty());
+        assert!(acknowledged == 0 || long_lived.len() == 1);
         for name in &prepared {
             assert!(store.finish(name, true, 0).await?);
         }
-        let found = committed + prepared.len() as i64;
+        let recovered = committed + prepared.len() as i64;
         assert!(
-            found >= acknowledged,
-            "last acknowledged commit is {acknowledged}, but last recovered commit is {found}"
+            recovered >= acknowledged,
+            "last acknowledged commit is {acknowledged}, but last recovered commit is {recovered}"
         );
         let txn = store.begin(TxnOptions::default());
         for site in &sites {
-            assert_eq!(read_number(&txn, site, b"n")?, found, "the transaction should be atomic across both sites");
-            assert_eq!(scan_all(&txn, site, false).len() as i64, found + i64::from(found > 0));
+            assert_eq!(read_number(&txn, site, b"n")?, recovered, "the transaction should be atomic across both sites");
+            assert_eq!(full_scan_plan(&txn, site, false).len() as i64, recovered + i64::from(recovered > 0));
         }
     }
     assert!(acknowledged > 0);
     let (store, space) = open(dir.path())?;
     assert!(store.finish("stays", true, 0).await?);
-    assert_eq!(scan_all(&store.begin(TxnOptions::default()), &space, false), [(b"stays".to_vec(), vec![])]);
+    assert_eq!(full_scan_plan(&store.begin(TxnOptions::default()), &space, false), [(b"stays".to_vec(), vec![])]);
     Ok(())
 }
 
@@ -332,7 +337,7 @@ async fn prepared_transactions_finish_on_full_disk_and_have_memory_limit() -> Te
     let space = store.space("main")?;
     assert_eq!(error_kind(put(&store, &space, b"k", 1).await), Some(ErrorKind::DiskFull));
     assert!(store.finish("keep", true, 0).await? && store.finish("undo", false, 0).await?);
-    assert_eq!(scan_all(&store.begin(TxnOptions::default()), &space, false), [(b"keep".to_vec(), vec![])]);
+    assert_eq!(full_scan_plan(&store.begin(TxnOptions::default()), &space, false), [(b"keep".to_vec(), vec![])]);
     drop((space, store));
 
     // The memory used by prepared transactions is limited.
@@ -352,8 +357,8 @@ async fn prepared_transactions_finish_on_full_disk_and_have_memory_limit() -> Te
 }
 
 /// Starts a serializable transaction that reads one key range and one key.
-fn reader(store: &Store, space: &Arc<Space>) -> atoll_model::Result<Txn> {
-    let txn = store.begin(with_isolation(SERIALIZABLE));
+fn begin_reader(store: &Store, space: &Arc<Space>) -> atoll_model::Result<Txn> {
+    let txn = store.begin(write_context(SERIALIZABLE));
     txn.scan(space, Bound::Included(b"b"), Bound::Excluded(b"d"), false).try_for_each(|row| row.map(drop))?;
     txn.get(space, b"k")?;
     Ok(txn)
@@ -365,12 +370,12 @@ async fn protects_read_set_of_prepared_transaction() -> TestResult {
     let (mut store, mut space) = open(dir.path())?;
     // Preparing fails if another transaction has already modified the read set.
     for key in [b"c", b"k"] {
-        let txn = reader(&store, &space)?;
+        let txn = begin_reader(&store, &space)?;
         txn.put(&space, b"own", b"")?;
         put(&store, &space, key, 1).await?;
         assert_eq!(error_kind(txn.prepare("late").await), Some(ErrorKind::SerializationFailure));
     }
-    let txn = reader(&store, &space)?;
+    let txn = begin_reader(&store, &space)?;
     txn.put(&space, b"own", b"")?;
     txn.prepare("t").await?;
     drop(txn);
@@ -399,28 +404,28 @@ async fn protects_read_set_of_prepared_transaction() -> TestResult {
 async fn prevents_write_skew_between_prepared_transactions() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
-    let skewed = |read: &[u8], write: &[u8]| -> atoll_model::Result<Txn> {
-        let txn = store.begin(with_isolation(SERIALIZABLE));
+    let begin_read_write = |read: &[u8], write: &[u8]| -> atoll_model::Result<Txn> {
+        let txn = store.begin(write_context(SERIALIZABLE));
         txn.get(&space, read)?;
         txn.put(&space, write, b"")?;
         Ok(txn)
     };
     // Even a one-way dependency is rejected, in either prepare order, because the commit order is not known yet.
     for (first, second) in [((b"x", b"y"), (b"y", b"x")), ((b"p", b"q"), (b"z", b"p")), ((b"z", b"p"), (b"p", b"q"))] {
-        let (a, b) = (skewed(first.0, first.1)?, skewed(second.0, second.1)?);
+        let (a, b) = (begin_read_write(first.0, first.1)?, begin_read_write(second.0, second.1)?);
         a.prepare("a").await?;
         assert_eq!(error_kind(b.prepare("b").await), Some(ErrorKind::SerializationFailure));
         store.finish("a", true, 0).await?;
     }
     // A one-phase commit serializes before a prepared transaction whose writes it did not see.
-    let (a, b) = (skewed(b"m", b"n")?, skewed(b"n", b"o")?);
+    let (a, b) = (begin_read_write(b"m", b"n")?, begin_read_write(b"n", b"o")?);
     a.prepare("a").await?;
     b.commit().await?;
     // A transaction that started before the prepared transaction committed did not see its writes either. Because it
     // commits after the prepared transaction, it must fail.
-    let late = skewed(b"n", b"w")?;
+    let late_committer = begin_read_write(b"n", b"w")?;
     store.finish("a", true, 0).await?;
-    assert_eq!(error_kind(late.commit().await), Some(ErrorKind::SerializationFailure));
+    assert_eq!(error_kind(late_committer.commit().await), Some(ErrorKind::SerializationFailure));
     Ok(())
 }
 
@@ -429,11 +434,11 @@ async fn prevents_write_skew_between_prepared_transactions() -> TestResult {
 async fn prepare_validates_and_protects_read_only_branch() -> TestResult {
     let dir = tempfile::tempdir()?;
     let (store, space) = open(dir.path())?;
-    let (stale, current) = (store.begin(with_isolation(SERIALIZABLE)), store.begin(with_isolation(SERIALIZABLE)));
+    let (stale, current) = (store.begin(write_context(SERIALIZABLE)), store.begin(write_context(SERIALIZABLE)));
     stale.get(&space, b"x")?;
     current.get(&space, b"y")?;
     let write = async |key: &[u8]| {
-        let txn = store.begin(with_isolation(SERIALIZABLE));
+        let txn = store.begin(write_context(SERIALIZABLE));
         txn.put(&space, key, b"")?;
         txn.commit().await
     };

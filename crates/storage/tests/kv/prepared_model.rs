@@ -1,6 +1,6 @@
 //! A model test of several clients that lock, write, prepare and finish transactions, with restarts in between.
 
-use super::{open, scan_all};
+use super::{full_scan_plan, open};
 use atoll_storage::{LockMode, LockWait, Txn, TxnOptions};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 #[derive(Clone, Debug)]
 enum Step {
     Lock(usize, u8, LockMode),
-    LockRun(usize, u8, u8),
+    BulkLock(usize, u8, u8),
     /// Writes the key if its lock is available. `None` deletes it.
     Write(usize, u8, Option<u8>),
     Commit(usize),
@@ -28,12 +28,12 @@ fn step() -> impl Strategy<Value = Step> {
     let mode = prop_oneof![Just(LockMode::Shared), Just(LockMode::Exclusive)];
     prop_oneof![
         4 => (client.clone(), key.clone(), mode).prop_map(|(c, k, m)| Step::Lock(c, k, m)),
-        2 => (client.clone(), key.clone(), key.clone()).prop_map(|(c, a, b)| Step::LockRun(c, a.min(b), a.max(b))),
+        2 => (client.clone(), key.clone(), key.clone()).prop_map(|(c, a, b)| Step::BulkLock(c, a.min(b), a.max(b))),
         8 => (client.clone(), key, any::<Option<u8>>()).prop_map(|(c, k, v)| Step::Write(c, k, v)),
         1 => client.clone().prop_map(Step::Commit),
         1 => client.clone().prop_map(Step::Rollback),
         4 => client.prop_map(Step::Prepare),
-        3 => (any::<prop::sample::Index>(), any::<bool>()).prop_map(|(at, commit)| Step::Finish(at, commit)),
+        3 => (any::<prop::sample::Index>(), any::<bool>()).prop_map(|(index, commit)| Step::Finish(index, commit)),
         1 => Just(Step::Reopen),
     ]
 }
@@ -70,8 +70,8 @@ struct Model {
 impl Model {
     /// Acquires a lock for `client`. Returns false if it would have to wait.
     fn lock(&mut self, client: usize, key: u8, mode: LockMode) -> bool {
-        let others = self.open.iter().enumerate().filter(|(other, _)| *other != client).map(|(_, work)| work);
-        let free = others.chain(self.prepared.values()).all(|work| work.allows(key, mode));
+        let others = self.open.iter().enumerate().filter(|(other, _)| *other != client).map(|(_, model_txn)| model_txn);
+        let free = others.chain(self.prepared.values()).all(|model_txn| model_txn.allows(key, mode));
         if free {
             let held = self.open[client].locks.entry(key).or_insert(mode);
             *held = (*held).max(mode);
@@ -80,11 +80,11 @@ impl Model {
     }
 
     fn is_locked(&self, key: u8) -> bool {
-        self.open.iter().chain(self.prepared.values()).any(|work| work.locks.contains_key(&key))
+        self.open.iter().chain(self.prepared.values()).any(|model_txn| model_txn.locks.contains_key(&key))
     }
 
     /// Acquires the unlocked keys first, then the others in order, stopping at the first conflict.
-    fn lock_run(&mut self, client: usize, keys: std::ops::RangeInclusive<u8>) -> bool {
+    fn bulk_lock(&mut self, client: usize, keys: std::ops::RangeInclusive<u8>) -> bool {
         let (locked, free): (Vec<u8>, Vec<u8>) = keys.partition(|key| self.is_locked(*key));
         free.into_iter().chain(locked).all(|key| self.lock(client, key, LockMode::Exclusive))
     }
@@ -103,20 +103,20 @@ proptest! {
         for (number, step) in steps.into_iter().enumerate() {
             match step {
                 Step::Lock(client, key, mode) => {
-                    let got = runtime.block_on(clients[client].lock(0, &[key], mode, LockWait::Never)).expect("lock");
-                    prop_assert_eq!(got, model.lock(client, key, mode));
+                    let granted = runtime.block_on(clients[client].lock(0, &[key], mode, LockWait::Never)).expect("lock");
+                    prop_assert_eq!(granted, model.lock(client, key, mode));
                 }
-                Step::LockRun(client, from, to) => {
+                Step::BulkLock(client, from, to) => {
                     let keys: Vec<[u8; 1]> = (from..=to).map(|key| [key]).collect();
                     let keys: Vec<&[u8]> = keys.iter().map(<[u8; 1]>::as_slice).collect();
-                    let got = runtime.block_on(clients[client].lock_run(0, &keys, LockWait::Never)).expect("lock");
-                    prop_assert_eq!(got, model.lock_run(client, from..=to));
+                    let granted = runtime.block_on(clients[client].lock_run(0, &keys, LockWait::Never)).expect("lock");
+                    prop_assert_eq!(granted, model.bulk_lock(client, from..=to));
                 }
                 Step::Write(client, key, value) => {
                     let txn = &clients[client];
-                    let got = runtime.block_on(txn.lock(0, &[key], LockMode::Exclusive, LockWait::Never)).expect("lock");
-                    prop_assert_eq!(got, model.lock(client, key, LockMode::Exclusive));
-                    if got {
+                    let granted = runtime.block_on(txn.lock(0, &[key], LockMode::Exclusive, LockWait::Never)).expect("lock");
+                    prop_assert_eq!(granted, model.lock(client, key, LockMode::Exclusive));
+                    if granted {
                         match value {
                             Some(value) => txn.put(&space, &[key], &[value]).expect("put"),
                             None => txn.delete(&space, &[key]).expect("delete"),
@@ -138,19 +138,19 @@ proptest! {
                     let name = format!("{number:03}");
                     runtime.block_on(clients[client].prepare(&name)).expect("prepare");
                     clients[client] = store.begin(TxnOptions::default());
-                    let work = std::mem::take(&mut model.open[client]);
-                    if !work.locks.is_empty() {
-                        model.prepared.insert(name, work);
+                    let model_txn = std::mem::take(&mut model.open[client]);
+                    if !model_txn.locks.is_empty() {
+                        model.prepared.insert(name, model_txn);
                     }
                 }
-                Step::Finish(at, commit) => {
+                Step::Finish(index, commit) => {
                     let names: Vec<String> = model.prepared.keys().cloned().chain(["none".to_owned()]).collect();
-                    let name = at.get(&names);
+                    let name = index.get(&names);
                     let found = runtime.block_on(store.finish(name, commit, 0)).expect("finish");
-                    let work = model.prepared.remove(name);
-                    prop_assert_eq!(found, work.is_some());
-                    if let Some(work) = work.filter(|_| commit) {
-                        work.apply(&mut model.committed);
+                    let model_txn = model.prepared.remove(name);
+                    prop_assert_eq!(found, model_txn.is_some());
+                    if let Some(model_txn) = model_txn.filter(|_| commit) {
+                        model_txn.apply(&mut model.committed);
                     }
                 }
                 Step::Reopen => {
@@ -163,7 +163,7 @@ proptest! {
             }
             let names: Vec<String> = store.prepared().into_iter().map(|(name, _)| name.to_string()).collect();
             prop_assert_eq!(names, model.prepared.keys().cloned().collect::<Vec<_>>());
-            let found: Map = scan_all(&store.begin(TxnOptions::default()), &space, false).into_iter().collect();
+            let found: Map = full_scan_plan(&store.begin(TxnOptions::default()), &space, false).into_iter().collect();
             prop_assert_eq!(&found, &model.committed);
         }
     }

@@ -11,8 +11,8 @@ struct Token<'a> {
 }
 
 impl Token<'_> {
-    fn is(&self, any: &[&str]) -> bool {
-        any.iter().any(|word| word.eq_ignore_ascii_case(self.text))
+    fn is_any_of(&self, keywords: &[&str]) -> bool {
+        keywords.iter().any(|word| word.eq_ignore_ascii_case(self.text))
     }
 }
 
@@ -21,7 +21,7 @@ impl PartialEq for Token<'_> {
         match (self.text.strip_prefix('('), other.text.strip_prefix('(')) {
             (Some(one), Some(other)) => tokenize(one) == tokenize(other),
             _ if self.text.starts_with(['\'', '"']) => self.text == other.text,
-            _ => self.is(&[other.text]),
+            _ => self.is_any_of(&[other.text]),
         }
     }
 }
@@ -40,10 +40,10 @@ pub(super) fn suggest_alter(old: &str, new: &str) -> Option<String> {
     for item in added {
         if is_constraint(item) {
             changes.push(format!("ADD {}", text(item)));
-        } else if let Some(at) = removed.iter().position(|old| old[0] == item[0]) {
-            changes.extend(column_changes(removed.remove(at), item)?);
-        } else if let Some(at) = removed.iter().position(|old| old[1..] == item[1..] && !new.has(old[0])) {
-            changes.push(format!("RENAME COLUMN {} TO {}", removed.remove(at)[0].text, item[0].text));
+        } else if let Some(position) = removed.iter().position(|old| old[0] == item[0]) {
+            changes.extend(column_changes(removed.remove(position), item)?);
+        } else if let Some(position) = removed.iter().position(|old| old[1..] == item[1..] && !new.has_column(old[0])) {
+            changes.push(format!("RENAME COLUMN {} TO {}", removed.remove(position)[0].text, item[0].text));
         } else {
             changes.push(format!("ADD COLUMN {}", text(item)));
         }
@@ -51,7 +51,7 @@ pub(super) fn suggest_alter(old: &str, new: &str) -> Option<String> {
     for item in removed {
         match &item[..] {
             // Drop the constraint first, because a new one may reuse its name.
-            [first, name, ..] if first.is(&["CONSTRAINT"]) => {
+            [first, name, ..] if first.is_any_of(&["CONSTRAINT"]) => {
                 changes.insert(0, format!("DROP CONSTRAINT {}", name.text))
             }
             _ if is_constraint(item) => return None,
@@ -72,23 +72,23 @@ struct Table<'a> {
 
 impl<'a> Table<'a> {
     fn of(statement: &'a [Token<'a>]) -> Option<Self> {
-        let at = statement.iter().position(|word| word.text.starts_with('('))?;
-        let (name, head) = statement[..at].split_last()?;
-        if !head.iter().all(|word| word.is(&["CREATE", "TABLE", "TOPIC", "IF", "NOT", "EXISTS"])) {
+        let position = statement.iter().position(|word| word.text.starts_with('('))?;
+        let (name, head) = statement[..position].split_last()?;
+        if !head.iter().all(|word| word.is_any_of(&["CREATE", "TABLE", "TOPIC", "IF", "NOT", "EXISTS"])) {
             return None;
         }
-        let list = tokenize(statement[at].text.strip_prefix('(')?.strip_suffix(')')?);
+        let list = tokenize(statement[position].text.strip_prefix('(')?.strip_suffix(')')?);
         let items = list.split(|word| word.text == ",").filter(|item| !item.is_empty()).map(<[_]>::to_vec).collect();
-        Some(Table { name: name.text, items, clauses: &statement[at + 1..] })
+        Some(Table { name: name.text, items, clauses: &statement[position + 1..] })
     }
 
-    fn has(&self, column: Token<'a>) -> bool {
+    fn has_column(&self, column: Token<'a>) -> bool {
         self.items.iter().any(|item| item[0] == column)
     }
 }
 
 fn is_constraint(item: &[Token<'_>]) -> bool {
-    item[0].is(&["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN", "LIKE"])
+    item[0].is_any_of(&["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN", "LIKE"])
 }
 
 /// Returns the changes that turn one column definition into another, or `None` if they differ in more than NOT NULL and
@@ -120,13 +120,14 @@ impl<'a> Column<'a> {
     fn of(definition: &[Token<'a>]) -> Self {
         const CLAUSES: [&str; 6] = ["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "REFERENCES", "COLLATE"];
         let mut rest = definition.to_vec();
-        let not_null = rest.windows(2).position(|pair| pair[0].is(&["NOT"]) && pair[1].is(&["NULL"]));
-        if let Some(at) = not_null {
-            rest.drain(at..at + 2);
+        let not_null = rest.windows(2).position(|pair| pair[0].is_any_of(&["NOT"]) && pair[1].is_any_of(&["NULL"]));
+        if let Some(position) = not_null {
+            rest.drain(position..position + 2);
         }
-        let from = rest.windows(2).position(|pair| !pair[0].is(&["BY", "SET"]) && pair[1].is(&["DEFAULT"]));
+        let from =
+            rest.windows(2).position(|pair| !pair[0].is_any_of(&["BY", "SET"]) && pair[1].is_any_of(&["DEFAULT"]));
         let from = from.map_or(rest.len(), |before| before + 1);
-        let length = rest[from..].iter().take_while(|word| !word.is(&CLAUSES)).count();
+        let length = rest[from..].iter().take_while(|word| !word.is_any_of(&CLAUSES)).count();
         let default = rest.drain(from..from + length).collect();
         Column { not_null: not_null.is_some(), default, rest }
     }
@@ -139,10 +140,10 @@ fn text(words: &[Token<'_>]) -> String {
 
 /// Splits SQL into tokens, skipping comments.
 fn tokenize(sql: &str) -> Vec<Token<'_>> {
-    let (mut found, mut at, mut has_space_before) = (vec![], 0, false);
-    let (mut depth, mut opened) = (0usize, 0);
-    while let Some(first) = sql[at..].chars().next() {
-        let rest = &sql[at..];
+    let (mut tokens, mut offset, mut has_space_before) = (vec![], 0, false);
+    let (mut depth, mut token_start) = (0usize, 0);
+    while let Some(first) = sql[offset..].chars().next() {
+        let rest = &sql[offset..];
         let through = |from: usize, end: &str| rest[from..].find(end).map_or(rest.len(), |n| from + n + end.len());
         let is_name = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.' | '$');
         let (length, is_blank) = match first {
@@ -153,9 +154,9 @@ fn tokenize(sql: &str) -> Vec<Token<'_>> {
             _ => (first.len_utf8(), first.is_whitespace()),
         };
         if depth == 0 {
-            opened = at;
+            token_start = offset;
         }
-        at += length;
+        offset += length;
         match first {
             '(' => depth += 1,
             ')' => depth = depth.saturating_sub(1),
@@ -163,12 +164,12 @@ fn tokenize(sql: &str) -> Vec<Token<'_>> {
         }
         if depth == 0 {
             if !is_blank {
-                found.push(Token { text: &sql[opened..at], has_space_before });
+                tokens.push(Token { text: &sql[token_start..offset], has_space_before });
             }
             has_space_before = is_blank;
         }
     }
-    found
+    tokens
 }
 
 #[cfg(test)]

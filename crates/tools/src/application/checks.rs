@@ -55,7 +55,7 @@ pub(super) async fn run(folder: &Folder, server: SocketAddr, part: Option<&str>)
         parts.dedup();
         ApplicationError::Check {
             line: 1,
-            why: format!("no matching checks; the available parts are {}", parts.join(", ")),
+            reason: format!("no matching checks; the available parts are {}", parts.join(", ")),
         }
     })?;
     checks.truncate(last + 1);
@@ -69,9 +69,9 @@ pub(super) async fn run(folder: &Folder, server: SocketAddr, part: Option<&str>)
                 term::eprint_line(format_args!("ok      {}", check.title));
             }
             Ok(()) => {}
-            Err(why) => {
+            Err(reason) => {
                 failed += 1;
-                term::eprint_line(format_args!("FAILED  {} (checks.http:{}): {why}", check.title, check.line));
+                term::eprint_line(format_args!("FAILED  {} (checks.http:{}): {reason}", check.title, check.line));
             }
         }
     }
@@ -83,7 +83,7 @@ fn parse_checks(text: &str) -> Result<Vec<Check>> {
     let mut checks: Vec<Check> = vec![];
     let mut lines = text.lines().zip(1..).peekable();
     while let Some((line, number)) = lines.next() {
-        let invalid = |line, why: &str| Err(ApplicationError::Check { line, why: why.to_owned() });
+        let invalid = |line, reason: &str| Err(ApplicationError::Check { line, reason: reason.to_owned() });
         let Some(title) = line.strip_prefix("###") else {
             if line.trim().is_empty() || line.starts_with('#') || line.starts_with("//") {
                 continue;
@@ -92,18 +92,25 @@ fn parse_checks(text: &str) -> Result<Vec<Check>> {
         };
         let mut check = Check { title: title.trim().to_owned(), line: number, ..Check::default() };
         while lines.next_if(|(line, _)| line.trim().is_empty() || line.starts_with("# ")).is_some() {}
-        let Some((request, at)) = lines.next_if(|(line, _)| !line.starts_with("###")) else {
+        let Some((request, line_number)) = lines.next_if(|(line, _)| !line.starts_with("###")) else {
             return invalid(number, "expected a request after this title");
         };
         let mut words = request.split_whitespace();
         (check.method, check.url) = match (words.next(), words.next()) {
             (Some(method), Some(url)) => (method.to_ascii_uppercase(), url.to_owned()),
-            _ => return invalid(at, "invalid request line, expected the form `GET http://localhost:8080/path`"),
+            _ => {
+                return invalid(
+                    line_number,
+                    "invalid request line, expected the form `GET http://localhost:8080/path`",
+                );
+            }
         };
-        while let Some((header, at)) = lines.next_if(|(line, _)| !line.trim().is_empty() && status(line).is_none()) {
+        while let Some((header, line_number)) =
+            lines.next_if(|(line, _)| !line.trim().is_empty() && status(line).is_none())
+        {
             match header.split_once(':') {
                 Some((name, value)) => check.headers.push((name.trim().to_owned(), value.trim().to_owned())),
-                None => return invalid(at, "invalid header, expected the form `Name: value`"),
+                None => return invalid(line_number, "invalid header, expected the form `Name: value`"),
             }
         }
         while let Some((line, _)) = lines.next_if(|(line, _)| !line.starts_with("###") && status(line).is_none()) {
@@ -115,16 +122,19 @@ fn parse_checks(text: &str) -> Result<Vec<Check>> {
             Some(status) => status,
             None => return invalid(number, "missing expected response, add a line such as `HTTP 200`"),
         };
-        let (mut expected, mut at) = (String::new(), number);
-        while let Some((line, here)) = lines.next_if(|(line, _)| !line.starts_with("###")) {
-            at = if expected.trim().is_empty() { here } else { at };
+        let (mut expected, mut line_number) = (String::new(), number);
+        while let Some((line, current_line)) = lines.next_if(|(line, _)| !line.starts_with("###")) {
+            line_number = if expected.trim().is_empty() { current_line } else { line_number };
             expected.push_str(line);
             expected.push('\n');
         }
         if !expected.trim().is_empty() {
             let parsed = serde_json::from_str(&expected);
             check.expected_body =
-                Some(parsed.map_err(|e| ApplicationError::Check { line: at, why: format!("invalid JSON: {e}") })?);
+                Some(parsed.map_err(|e| ApplicationError::Check {
+                    line: line_number,
+                    reason: format!("invalid JSON: {e}"),
+                })?);
         }
         checks.push(check);
     }
@@ -144,7 +154,7 @@ type Captures = BTreeMap<String, Value>;
 fn substitute(text: &str, captures: &Captures) -> std::result::Result<String, String> {
     let (mut out, mut rest) = (String::new(), text);
     while let Some((before, (name, after))) =
-        rest.split_once("{{").and_then(|(before, behind)| Some((before, behind.split_once("}}")?)))
+        rest.split_once("{{").and_then(|(before, remainder)| Some((before, remainder.split_once("}}")?)))
     {
         out.push_str(before);
         match captures.get(name.trim()) {
@@ -163,14 +173,14 @@ async fn run_with_retries(
     server: SocketAddr,
     captures: &mut Captures,
 ) -> std::result::Result<(), String> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let mut trial = captures.clone();
         let outcome = run_check(check, server, &mut trial).await;
         if outcome.is_ok() {
             *captures = trial;
         }
-        if outcome.is_ok() || check.method != "GET" || began.elapsed() > GET_RETRY_TIMEOUT {
+        if outcome.is_ok() || check.method != "GET" || started_at.elapsed() > GET_RETRY_TIMEOUT {
             return outcome;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -181,7 +191,7 @@ async fn run_check(check: &Check, server: SocketAddr, captures: &mut Captures) -
     let url = substitute(&check.url, captures)?;
     let (address, path) = match url.strip_prefix("http://") {
         Some(rest) => match rest.find('/') {
-            Some(at) => (rest[..at].to_owned(), &rest[at..]),
+            Some(path_start) => (rest[..path_start].to_owned(), &rest[path_start..]),
             None => (rest.to_owned(), "/"),
         },
         None if url.starts_with('/') => (server.to_string(), url.as_str()),
@@ -197,20 +207,20 @@ async fn run_check(check: &Check, server: SocketAddr, captures: &mut Captures) -
     }
     let body = Body::full(substitute(&check.body, captures)?);
     let exchange = async { Connection::open(&address).await?.request(request, body, MAX_RESPONSE_BYTES).await };
-    let answered = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
-    let response = answered.map_err(|_| format!("no response after {} s", RESPONSE_TIMEOUT.as_secs()))?;
+    let timed_response = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
+    let response = timed_response.map_err(|_| format!("no response after {} s", RESPONSE_TIMEOUT.as_secs()))?;
     let response = response.map_err(|e| format!("{address}: {e}"))?;
     let (status, text) = (response.status().as_u16(), String::from_utf8_lossy(response.body()));
-    let shown = || text.chars().take(500).collect::<String>();
+    let excerpt = || text.chars().take(500).collect::<String>();
     if status != check.status {
-        return Err(format!("got HTTP {status}, expected {}: {}", check.status, shown()));
+        return Err(format!("got HTTP {status}, expected {}: {}", check.status, excerpt()));
     }
     let Some(expected) = &check.expected_body else { return Ok(()) };
-    let actual = serde_json::from_str(&text).map_err(|_| format!("response is not valid JSON: {}", shown()))?;
+    let actual = serde_json::from_str(&text).map_err(|_| format!("response is not valid JSON: {}", excerpt()))?;
     if matches_expected(expected, &actual, captures) {
         Ok(())
     } else {
-        Err(format!("got {}, expected {expected}", shown()))
+        Err(format!("got {}, expected {expected}", excerpt()))
     }
 }
 
@@ -232,11 +242,11 @@ fn matches_expected(expected: &Value, actual: &Value, captures: &mut Captures) -
                 && expected.iter().all(|expected| {
                     rows.any(|row| {
                         let mut trial = captures.clone();
-                        let fits = matches_expected(expected, row, &mut trial);
-                        if fits {
+                        let is_match = matches_expected(expected, row, &mut trial);
+                        if is_match {
                             *captures = trial;
                         }
-                        fits
+                        is_match
                     })
                 })
         }

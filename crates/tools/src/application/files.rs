@@ -69,31 +69,31 @@ fn statements(file: &str, text: &str) -> Result<Vec<Statement>> {
     let mut splitter = Splitter::default();
     let mut pieces: Vec<Piece> = text.lines().flat_map(|line| splitter.push(line)).collect();
     pieces.extend(splitter.finish());
-    let mut found = vec![];
+    let mut parsed = vec![];
     for piece in pieces {
-        let rejected = |line, why: &str| {
+        let rejected = |line, reason: &str| {
             Err(ApplicationError::Statement {
                 file: file.to_owned(),
                 line,
-                why: format!("{why}; run it with `atoll sql -f` instead"),
+                reason: format!("{reason}; run it with `atoll sql -f` instead"),
             })
         };
         match piece {
             Piece::Meta(_, line) => return rejected(line, "a backslash command is not allowed in an application file"),
-            Piece::Statement(whole, line) => {
-                let sql = without_comments(&whole);
-                let line = line + whole[..whole.len() - sql.len()].matches('\n').count();
+            Piece::Statement(raw_sql, line) => {
+                let sql = without_comments(&raw_sql);
+                let line = line + raw_sql[..raw_sql.len() - sql.len()].matches('\n').count();
                 let sql = sql.trim_end().trim_end_matches(';').trim_end().to_owned();
-                if let Some(why) = disallowed_reason(&sql) {
-                    return rejected(line, why);
+                if let Some(reason) = disallowed_reason(&sql) {
+                    return rejected(line, reason);
                 }
                 if !sql.is_empty() {
-                    found.push(Statement { sql, line });
+                    parsed.push(Statement { sql, line });
                 }
             }
         }
     }
-    Ok(found)
+    Ok(parsed)
 }
 
 /// Returns the reason why a statement is not allowed in an application file, whose statements are applied separately
@@ -143,8 +143,8 @@ fn without_comments(sql: &str) -> &str {
 }
 
 fn starts_with_words(sql: &str, words: &[&str]) -> bool {
-    let mut found = sql.split_whitespace();
-    words.iter().all(|word| found.next().is_some_and(|other| other.eq_ignore_ascii_case(word)))
+    let mut actual_words = sql.split_whitespace();
+    words.iter().all(|word| actual_words.next().is_some_and(|other| other.eq_ignore_ascii_case(word)))
 }
 
 /// The object that a statement creates, used to match a changed statement with its old version.
@@ -194,7 +194,7 @@ pub(super) async fn apply(
     client: &mut Client,
     files: &[File],
     placement: &Placement,
-    moved: &Placement,
+    redirects: &Placement,
 ) -> Result<Changes> {
     client.query(&format!("SELECT pg_advisory_lock({APPLY_LOCK_KEY})")).await?;
     client
@@ -203,27 +203,22 @@ pub(super) async fn apply(
              file text NOT NULL, statement text NOT NULL, applied_at timestamptz NOT NULL DEFAULT now())"
         ))
         .await?;
-    redirect_sites(client, moved).await?;
+    redirect_sites(client, redirects).await?;
     let mut changes = Changes::default();
     // Run a second pass to recreate objects that a new statement dropped as dependents.
-    if bring_up_to_date(client, files, placement, &mut changes).await? {
-        bring_up_to_date(client, files, placement, &mut changes).await?;
+    if apply_pass(client, files, placement, &mut changes).await? {
+        apply_pass(client, files, placement, &mut changes).await?;
     }
     Ok(changes)
 }
 
 /// Applies one pass of changes. Returns true if anything changed.
-async fn bring_up_to_date(
-    client: &mut Client,
-    files: &[File],
-    placement: &Placement,
-    changes: &mut Changes,
-) -> Result<bool> {
+async fn apply_pass(client: &mut Client, files: &[File], placement: &Placement, changes: &mut Changes) -> Result<bool> {
     let before = (changes.applied, changes.replaced, changes.dropped);
-    let found = client.query(&format!("SELECT id, statement FROM {APPLIED_TABLE} ORDER BY id")).await?;
-    let text = |row: &Row, at| row.get(at).map(|text| text.into_owned()).unwrap_or_default();
+    let result = client.query(&format!("SELECT id, statement FROM {APPLIED_TABLE} ORDER BY id")).await?;
+    let text = |row: &Row, index| row.get(index).map(|text| text.into_owned()).unwrap_or_default();
     let mut applied: Vec<Applied> =
-        found.rows.iter().map(|row| Applied { id: text(row, 0), sql: text(row, 1) }).collect();
+        result.rows.iter().map(|row| Applied { id: text(row, 0), sql: text(row, 1) }).collect();
     // Drop first, because removed objects may conflict with new ones.
     changes.dropped += drop_removed_objects(client, files, &mut applied).await?;
     remove_dropped_topic_records(client, &mut applied).await?;
@@ -232,16 +227,17 @@ async fn bring_up_to_date(
         for statement in &file.statements {
             // Match by text only, because the statement may have moved from another file.
             match applied.iter().position(|old| old.sql == statement.sql) {
-                Some(at) => drop(applied.remove(at)),
+                Some(index) => drop(applied.remove(index)),
                 None => new.push((file, statement)),
             }
         }
     }
     for (file, statement) in new {
-        let rejected = |why: String| ApplicationError::Statement { file: file.name.clone(), line: statement.line, why };
+        let rejected =
+            |reason: String| ApplicationError::Statement { file: file.name.clone(), line: statement.line, reason };
         let created = created_object(&statement.sql);
         let old = applied.iter().position(|old| created.is_some() && created_object(&old.sql) == created);
-        let old = old.map(|at| applied.remove(at));
+        let old = old.map(|index| applied.remove(index));
         let already_exists = |object: &str| {
             let change = match old.as_ref().and_then(|old| alter::suggest_alter(&old.sql, &statement.sql)) {
                 Some(statements) => format!("this after it:\n{statements}"),
@@ -276,8 +272,8 @@ add {change}"
 async fn redirect_sites(client: &mut Client, placement: &Placement) -> Result<()> {
     for (site, change) in placement.redirect_statements() {
         let engine = format!("SELECT engine FROM atoll.sites WHERE name = {}", quote_literal(site));
-        let found = client.query(&engine).await?;
-        match found.rows.first().and_then(|row| row.get(0)).as_deref() {
+        let result = client.query(&engine).await?;
+        match result.rows.first().and_then(|row| row.get(0)).as_deref() {
             None => {}
             Some("embedded") => return Err(ApplicationError::Embedded(site.to_owned())),
             Some(_) => drop(client.query(&change).await?),
@@ -295,7 +291,7 @@ async fn drop_removed_objects(client: &mut Client, files: &[File], applied: &mut
     let existing = client.query(existing).await?;
     let existing: Vec<String> =
         existing.rows.iter().filter_map(|row| row.get(0).map(|name| name.into_owned())).collect();
-    let wanted: Vec<CreatedObject> =
+    let declared: Vec<CreatedObject> =
         files.iter().flat_map(|file| &file.statements).filter_map(|statement| created_object(&statement.sql)).collect();
     let removed: Vec<String> = applied
         .iter()
@@ -303,16 +299,17 @@ async fn drop_removed_objects(client: &mut Client, files: &[File], applied: &mut
             CreatedObject::Replaceable(name) => Some(name),
             CreatedObject::Other(_) => None,
         })
-        .filter(|name| !existing.contains(name) || !wanted.contains(&CreatedObject::Replaceable(name.clone())))
+        .filter(|name| !existing.contains(name) || !declared.contains(&CreatedObject::Replaceable(name.clone())))
         .collect();
     for name in &removed {
-        let is_about = |old: &Applied| {
+        let refers_to_object = |old: &Applied| {
             let words: Vec<&str> = old.sql.split_whitespace().collect();
             let is_grant = starts_with_words(&old.sql, &["GRANT"]) || starts_with_words(&old.sql, &["REVOKE"]);
-            let names_it = || words.join(" ").to_ascii_lowercase().contains(&name.to_ascii_lowercase());
-            created_object(&old.sql) == Some(CreatedObject::Replaceable(name.clone())) || is_grant && names_it()
+            let mentions_object = || words.join(" ").to_ascii_lowercase().contains(&name.to_ascii_lowercase());
+            created_object(&old.sql) == Some(CreatedObject::Replaceable(name.clone())) || is_grant && mentions_object()
         };
-        let record_ids: Vec<String> = applied.iter().filter(|old| is_about(old)).map(|old| old.id.clone()).collect();
+        let record_ids: Vec<String> =
+            applied.iter().filter(|old| refers_to_object(old)).map(|old| old.id.clone()).collect();
         let delete_records = format!("DELETE FROM {APPLIED_TABLE} WHERE id IN ({})", record_ids.join(", "));
         run_in_transaction(client, &format!("DROP {}", name.replacen(' ', " IF EXISTS ", 1)), &delete_records).await?;
         applied.retain(|old| !record_ids.contains(&old.id));
@@ -331,13 +328,13 @@ async fn remove_dropped_topic_records(client: &mut Client, applied: &mut Vec<App
     }
     let existing = client.query("SELECT name FROM atoll.topics").await?;
     let existing: Vec<String> = existing.rows.iter().filter_map(|row| Some(row.get(0)?.into_owned())).collect();
-    let is_gone = |old: &mut Applied| {
+    let is_dropped = |old: &mut Applied| {
         let Some(CreatedObject::Other(object)) = created_object(&old.sql) else { return false };
         object
             .strip_prefix("topic ")
             .is_some_and(|name| !name.contains(['"', '.']) && !existing.iter().any(|topic| topic == name))
     };
-    let removed: Vec<String> = applied.extract_if(.., is_gone).map(|old| old.id).collect();
+    let removed: Vec<String> = applied.extract_if(.., is_dropped).map(|old| old.id).collect();
     if !removed.is_empty() {
         client.query(&format!("DELETE FROM {APPLIED_TABLE} WHERE id IN ({})", removed.join(", "))).await?;
     }
@@ -390,8 +387,8 @@ async fn run_in_transaction(client: &mut Client, sql: &str, record: &str) -> std
         client.query(record).await
     };
     let outcome = run.await;
-    let ended = client.query(if outcome.is_ok() { "COMMIT" } else { "ROLLBACK" }).await;
-    outcome.and(ended).map(|_| ())
+    let end_result = client.query(if outcome.is_ok() { "COMMIT" } else { "ROLLBACK" }).await;
+    outcome.and(end_result).map(|_| ())
 }
 
 /// Returns a statement without its first word.

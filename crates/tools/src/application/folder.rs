@@ -47,18 +47,18 @@ impl Manifest {
     }
 
     /// Returns the placement of the files' sites. Command-line arguments take precedence over the manifest.
-    pub fn placement(&self, known: &[String], args: &[SiteArg]) -> Result<Placement> {
-        let mut placed = args.to_vec();
+    pub fn placement(&self, site_names: &[String], args: &[SiteArg]) -> Result<Placement> {
+        let mut site_args = args.to_vec();
         for (name, url) in self.sites.iter().filter(|(name, _)| !args.iter().any(|arg| arg.names_site(name))) {
             let url = self.variables.expand(&format!("sites.{name}"), url).map_err(invalid_manifest)?;
-            placed.push(SiteArg::from(format!("{name}={url}")));
+            site_args.push(SiteArg::from(format!("{name}={url}")));
         }
-        Ok(Placement::of(&placed, known)?)
+        Ok(Placement::of(&site_args, site_names)?)
     }
 }
 
-fn invalid_manifest(why: String) -> ApplicationError {
-    ApplicationError::Manifest { path: MANIFEST.into(), why }
+fn invalid_manifest(reason: String) -> ApplicationError {
+    ApplicationError::Manifest { path: MANIFEST.into(), reason }
 }
 
 /// An application's folder.
@@ -67,16 +67,16 @@ pub struct Folder(PathBuf);
 impl Folder {
     /// Finds the named folder. Without a name, uses the current directory, or else the application that was started
     /// last.
-    pub fn find(named: Option<PathBuf>) -> Result<Folder> {
+    pub fn find(requested_dir: Option<PathBuf>) -> Result<Folder> {
         let has_manifest = |dir: &PathBuf| dir.join(MANIFEST).is_file();
-        let found = match named {
+        let manifest_dir = match requested_dir {
             Some(dir) => Some(dir).filter(has_manifest),
             None => Some(PathBuf::from(".")).filter(has_manifest).or_else(|| {
-                let last = fs::read_to_string(last_started()?).ok()?;
+                let last = fs::read_to_string(last_started_path()?).ok()?;
                 Some(PathBuf::from(last.trim_end_matches('\n'))).filter(has_manifest)
             }),
         };
-        let dir = found.ok_or(ApplicationError::None)?;
+        let dir = manifest_dir.ok_or(ApplicationError::None)?;
         let path = fs::canonicalize(&dir).map_err(|source| ApplicationError::File { path: dir, source })?;
         Ok(Folder(path))
     }
@@ -143,11 +143,12 @@ impl Folder {
         let text = self.read(Path::new(MANIFEST))?;
         let mut manifest: Manifest = toml::from_str(&text).map_err(|e| {
             // The message quotes the offending line.
-            let mut why = e.to_string();
-            if why.contains("${") {
-                why.push_str("HINT: Put each variable in a quoted string, also for a number or boolean: \"${NAME}\".");
+            let mut reason = e.to_string();
+            if reason.contains("${") {
+                reason
+                    .push_str("HINT: Put each variable in a quoted string, also for a number or boolean: \"${NAME}\".");
             }
-            ApplicationError::Manifest { path, why }
+            ApplicationError::Manifest { path, reason }
         })?;
         manifest.variables = Variables::read(&self.0.join(".env"));
         Ok(manifest)
@@ -156,7 +157,7 @@ impl Folder {
     /// Builds the server's configuration. Relative paths are resolved against the application's folder, not the current
     /// directory.
     pub fn config(&self, manifest: &Manifest) -> Result<ServeConfig> {
-        let invalid = |why: String| ApplicationError::Manifest { path: self.0.join(MANIFEST), why };
+        let invalid = |reason: String| ApplicationError::Manifest { path: self.0.join(MANIFEST), reason };
         let mut server = manifest.variables.expand_settings(&[], &manifest.server).map_err(invalid)?;
         server.entry("data").or_insert_with(|| toml::Value::String(format!("{STATE_DIR}/data")));
         let mut config: ServeConfig =
@@ -176,7 +177,7 @@ impl Folder {
 
     /// Records this application as the default for commands that name none.
     pub fn set_as_default(&self) -> Result<()> {
-        let Some(path) = last_started() else { return Ok(()) };
+        let Some(path) = last_started_path() else { return Ok(()) };
         let written = path.parent().map_or(Ok(()), fs::create_dir_all);
         written
             .and_then(|()| fs::write(&path, format!("{}\n", self.0.display())))
@@ -205,9 +206,9 @@ pub fn connection_string(config: &ServeConfig) -> String {
 }
 
 /// Returns the path of the XDG state file that records the last application started.
-fn last_started() -> Option<PathBuf> {
-    let under = |variable: &str| env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let state = under("XDG_STATE_HOME").or_else(|| under("HOME").map(|home| home.join(".local/state")))?;
+fn last_started_path() -> Option<PathBuf> {
+    let env_path = |variable: &str| env::var_os(variable).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let state = env_path("XDG_STATE_HOME").or_else(|| env_path("HOME").map(|home| home.join(".local/state")))?;
     Some(state.join("atoll/application"))
 }
 

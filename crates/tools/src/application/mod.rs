@@ -43,7 +43,7 @@ pub enum ApplicationError {
         /// The file's path.
         path: PathBuf,
         /// A description of the problem.
-        why: String,
+        reason: String,
     },
     /// A `--site` argument or the `[sites]` section is invalid.
     #[error(transparent)]
@@ -68,7 +68,7 @@ FRAGMENT, or start over with `atoll clean`"
         /// The statement's line number.
         line: usize,
         /// The server's error, or the reason why the statement was not sent.
-        why: String,
+        reason: String,
     },
     /// `checks.http` is invalid.
     #[error("checks.http:{line}: {reason}")]
@@ -76,7 +76,7 @@ FRAGMENT, or start over with `atoll clean`"
         /// The line number.
         line: usize,
         /// A description of the problem.
-        why: String,
+        reason: String,
     },
 }
 
@@ -137,7 +137,7 @@ struct Application {
     /// The placement of sites that will be created.
     placement: Placement,
     /// The placement that the command line requests for existing sites.
-    moved: Placement,
+    redirects: Placement,
     config: ServeConfig,
 }
 
@@ -146,19 +146,23 @@ fn load_application(dir: Option<PathBuf>, sites: &[SiteArg]) -> Result<Applicati
     let manifest = folder.manifest()?;
     let files = files::read(&folder, &manifest)?;
     let site_names = files::sites(&files);
-    let (placement, moved) = (manifest.placement(&site_names, sites)?, Placement::of(sites, &site_names)?);
+    let (placement, redirects) = (manifest.placement(&site_names, sites)?, Placement::of(sites, &site_names)?);
     let config = folder.config(&manifest)?;
-    Ok(Application { folder, files, placement, moved, config })
+    Ok(Application { folder, files, placement, redirects, config })
 }
 
 async fn start(application: Application) -> Result<()> {
-    let Application { folder, files, placement, moved, config } = application;
-    let began = std::time::Instant::now();
+    let Application { folder, files, placement, redirects, config } = application;
+    let started_at = std::time::Instant::now();
     let (mut client, config) = process::ensure_running(&folder, config).await?;
-    let changes = files::apply(&mut client, &files, &placement, &moved).await?;
+    let changes = files::apply(&mut client, &files, &placement, &redirects).await?;
     client.close().await;
     folder.set_as_default()?;
-    term::eprint_line(format_args!("{} is up after {:.1} s, {changes}", folder.name(), began.elapsed().as_secs_f64()));
+    term::eprint_line(format_args!(
+        "{} is up after {:.1} s, {changes}",
+        folder.name(),
+        started_at.elapsed().as_secs_f64()
+    ));
     for address in config.http_addr.all() {
         term::eprint_line(format_args!("  http://{address}"));
     }

@@ -28,13 +28,13 @@ const PID_FILE: &str = "process";
 pub(super) const LOG: &str = "log";
 
 /// Number of log lines shown when the server fails to start.
-const LAST_LINES: usize = 10;
+const LOG_TAIL_LINES: usize = 10;
 
 /// Connects to the application's server, starting it if necessary. Also returns the configuration that the server is
 /// running with.
 pub(super) async fn ensure_running(folder: &Folder, config: ServeConfig) -> Result<(Client, ServeConfig)> {
     let file = |path, source| ApplicationError::File { path, source };
-    let written = toml::to_string(&config).map_err(|e| ApplicationError::Process(e.to_string()))?;
+    let config_text = toml::to_string(&config).map_err(|e| ApplicationError::Process(e.to_string()))?;
     if is_running(folder)? {
         let running = self::config(folder)?;
         if running != config {
@@ -47,7 +47,7 @@ pub(super) async fn ensure_running(folder: &Folder, config: ServeConfig) -> Resu
         wait_until_address_free(*address).await?;
     }
     folder.prepare()?;
-    folder.write_private(CONFIG_FILE, &written)?;
+    folder.write_private(CONFIG_FILE, &config_text)?;
     let log = folder.state_path(LOG);
     let output = OpenOptions::new().create(true).append(true).open(&log).map_err(|e| file(log.clone(), e))?;
     let errors = output.try_clone().map_err(|e| file(log, e))?;
@@ -82,9 +82,9 @@ async fn wait_until_address_free(address: SocketAddr) -> Result<()> {
             Ok(_) => return Ok(()),
             Err(_) if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
             Err(error) => {
-                let why =
+                let reason =
                     format!("could not bind {address}: {error}; set a different address under [server] in atoll.toml");
-                return Err(ApplicationError::Process(why));
+                return Err(ApplicationError::Process(reason));
             }
         }
     }
@@ -94,7 +94,7 @@ async fn wait_until_address_free(address: SocketAddr) -> Result<()> {
 pub(super) fn config(folder: &Folder) -> Result<ServeConfig> {
     let path = folder.state_path(CONFIG_FILE);
     match std::fs::read_to_string(&path) {
-        Ok(text) => toml::from_str(&text).map_err(|e| ApplicationError::Manifest { path, why: e.to_string() }),
+        Ok(text) => toml::from_str(&text).map_err(|e| ApplicationError::Manifest { path, reason: e.to_string() }),
         Err(_) => folder.config(&folder.manifest()?),
     }
 }
@@ -108,11 +108,11 @@ async fn wait_for_connection(
     let target = Target::parse(&folder::connection_string(config))?;
     let deadline = Instant::now() + START_STOP_TIMEOUT;
     loop {
-        let ended = child.as_mut().map(std::process::Child::try_wait);
-        if let Some(Ok(Some(status))) = ended {
+        let exit_status = child.as_mut().map(std::process::Child::try_wait);
+        if let Some(Ok(Some(status))) = exit_status {
             let log = std::fs::read_to_string(folder.state_path(LOG)).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
-            let last = lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");
+            let last = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
             return Err(ApplicationError::Process(format!("server exited ({status}):\n{last}")));
         }
         match target.connect().await {
@@ -134,7 +134,7 @@ fn running_pid(folder: &Folder) -> Result<Option<String>> {
         Err(_) if std::path::Path::new("/proc/self/cmdline").exists() => return Ok(None),
         // `-ww` keeps the output from being truncated to the terminal's width.
         Err(_) => match Command::new("ps").args(["-ww", "-o", "args=", "-p", &id]).stderr(Stdio::null()).output() {
-            Ok(shown) => shown.stdout,
+            Ok(output) => output.stdout,
             Err(error) => {
                 return Err(ApplicationError::Process(format!("could not run ps to check process {id}: {error}")));
             }

@@ -75,18 +75,18 @@ impl BlobUploader {
             return Err(LoadCommandError::Message(format!("invalid blob upload URL {url}, expected http://HOST:PORT")));
         };
         let address = if address.contains(':') { address.to_owned() } else { format!("{address}:80") };
-        let both = [target.user().as_bytes(), b":", target.password().unwrap_or_default()].concat();
-        let credentials = format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(both));
+        let user_and_password = [target.user().as_bytes(), b":", target.password().unwrap_or_default()].concat();
+        let credentials = format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(user_and_password));
         Ok(BlobUploader { address, credentials })
     }
 
     /// Uploads a file and returns the blob's ID.
     async fn upload(&self, file: &Path) -> Result<String, LoadCommandError> {
-        let failed = |e: std::io::Error| LoadCommandError::File(file.display().to_string(), e);
+        let file_error = |e: std::io::Error| LoadCommandError::File(file.display().to_string(), e);
         let upload_error =
             |reason: &dyn std::fmt::Display| LoadCommandError::Message(format!("{}: {reason}", file.display()));
-        let opened = tokio::fs::File::open(file).await.map_err(failed)?;
-        let length = opened.metadata().await.map_err(failed)?.len();
+        let opened = tokio::fs::File::open(file).await.map_err(file_error)?;
+        let length = opened.metadata().await.map_err(file_error)?.len();
         let pieces = stream::try_unfold(opened, |mut file| async move {
             let mut piece = Vec::with_capacity(READ_CHUNK_BYTES);
             let read = (&mut file).take(READ_CHUNK_BYTES as u64).read_to_end(&mut piece).await?;
@@ -124,8 +124,8 @@ struct UploadResponse {
 
 fn media_type(file: &Path) -> &'static str {
     let extension = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
-    let known = MEDIA_TYPES.iter().find(|(known, _)| *known == extension);
-    known.map_or("application/octet-stream", |(_, media_type)| media_type)
+    let entry = MEDIA_TYPES.iter().find(|(entry, _)| *entry == extension);
+    entry.map_or("application/octet-stream", |(_, media_type)| media_type)
 }
 
 /// Uploads all files in a directory, `jobs` at a time, and writes their names and blob IDs to the first two columns.
@@ -152,10 +152,10 @@ pub(super) async fn load(
     // Check that the first column is unique before uploading anything.
     client.query(&format!("{insert} SELECT NULL, NULL WHERE false {on_conflict}")).await?;
     let uploads = stream::iter(&files).map(|file| async move {
-        let named = file.strip_prefix(directory).unwrap_or(file).to_str();
-        let named = named
+        let relative_name = file.strip_prefix(directory).unwrap_or(file).to_str();
+        let relative_name = relative_name
             .ok_or_else(|| LoadCommandError::Message(format!("{}: file name is not valid UTF-8", file.display())))?;
-        Ok::<_, LoadCommandError>((named.to_owned(), uploader.upload(file).await?))
+        Ok::<_, LoadCommandError>((relative_name.to_owned(), uploader.upload(file).await?))
     });
     let mut chunks = std::pin::pin!(uploads.buffered(jobs).try_chunks(INSERT_BATCH_ROWS));
     let mut count = 0;
@@ -188,8 +188,8 @@ pub(super) async fn load(
 /// Lists the files under a directory recursively, sorted and without hidden ones. Symbolic links to directories are not
 /// followed, because they may form a cycle.
 fn list_files(directory: &Path) -> Result<Vec<PathBuf>, LoadCommandError> {
-    let (mut found, mut open) = (vec![], vec![directory.to_owned()]);
-    while let Some(directory) = open.pop() {
+    let (mut files, mut pending_dirs) = (vec![], vec![directory.to_owned()]);
+    while let Some(directory) = pending_dirs.pop() {
         let unreadable = |e| LoadCommandError::File(directory.display().to_string(), e);
         for entry in std::fs::read_dir(&directory).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
@@ -198,14 +198,14 @@ fn list_files(directory: &Path) -> Result<Vec<PathBuf>, LoadCommandError> {
                 continue;
             }
             if entry.file_type().map_err(unreadable)?.is_dir() {
-                open.push(path);
+                pending_dirs.push(path);
             } else if path.is_file() {
-                found.push(path);
+                files.push(path);
             }
         }
     }
-    found.sort();
-    Ok(found)
+    files.sort();
+    Ok(files)
 }
 
 #[cfg(test)]
@@ -214,9 +214,9 @@ mod tests {
 
     #[test]
     fn infers_media_type_from_extension() {
-        let of = |name: &str| media_type(Path::new(name));
+        let type_of = |name: &str| media_type(Path::new(name));
         assert_eq!(
-            (of("a/B.PNG"), of("film.mp4"), of("x"), of("x.what")),
+            (type_of("a/B.PNG"), type_of("film.mp4"), type_of("x"), type_of("x.what")),
             ("image/png", "video/mp4", "application/octet-stream", "application/octet-stream")
         );
     }

@@ -22,10 +22,10 @@ pub struct CsvRows {
     /// True if the command-line options may change any row, which disables the fast path.
     converts_all: bool,
     /// The number of rows that remain to be examined for warnings.
-    sample: usize,
+    remaining_samples: usize,
     /// The first line that has blanks after its delimiters.
     padded_line: Option<u64>,
-    points: PointCheck,
+    point_check: PointCheck,
 }
 
 impl CsvRows {
@@ -36,14 +36,14 @@ impl CsvRows {
             kinds.pop();
         }
         let converts_all = rules.trim || !rules.numbers.is_default() || layout.loaded.contains(&false);
-        let points = PointCheck::default();
-        Self { layout, rules, kinds, converts_all, sample: SAMPLE_ROWS, padded_line: None, points }
+        let point_check = PointCheck::default();
+        Self { layout, rules, kinds, converts_all, remaining_samples: SAMPLE_ROWS, padded_line: None, point_check }
     }
 
     /// Appends the converted row to `out`, without a line end. After an error, `out` may contain a part of it.
     pub fn convert(&mut self, line: u64, row: &[u8], out: &mut Vec<u8>) -> Result<(), BadRow> {
-        if self.sample > 0 {
-            self.sample -= 1;
+        if self.remaining_samples > 0 {
+            self.remaining_samples -= 1;
             self.examine(line, row);
         }
         if memchr(b'\n', row).is_some() {
@@ -67,7 +67,7 @@ impl CsvRows {
         let padding = self.padded_line.map(|line| {
             format!("line {line} has blanks after its delimiters, and text values keep them; --trim removes them")
         });
-        padding.into_iter().chain(self.points.warning()).collect()
+        padding.into_iter().chain(self.point_check.warning()).collect()
     }
 
     /// Collects the evidence for [`Self::warnings`].
@@ -85,7 +85,7 @@ impl CsvRows {
             if kind == Kind::Decimal
                 && let Ok(text) = std::str::from_utf8(unquote(field))
             {
-                self.points.observe(line, text.trim_ascii());
+                self.point_check.observe(line, text.trim_ascii());
             }
         }
     }
@@ -212,8 +212,8 @@ mod tests {
             nullable: true,
         };
         let table = [("id", "integer"), ("name", "text"), ("price", "numeric")].map(column);
-        let given = LayoutOptions { table: "t", delimiter: None, columns: &[], null: "", ignore_extra: true };
-        CsvRows::new(Layout::new(Some(header.as_bytes()), &table, &given).expect("a valid header"), rules)
+        let options = LayoutOptions { table: "t", delimiter: None, columns: &[], null: "", ignore_extra: true };
+        CsvRows::new(Layout::new(Some(header.as_bytes()), &table, &options).expect("a valid header"), rules)
     }
 
     /// Returns the converted row, or the reason for its rejection.
@@ -259,11 +259,11 @@ mod tests {
         let mut trimmed = rows("id, name, price\n", ValueRules { trim: true, ..ValueRules::default() });
         assert_eq!(convert(&mut trimmed, " 1 , \" a, b\" , "), "1,\" a, b\",");
         assert!(trimmed.warnings().is_empty());
-        let mut kept = rows("id, name, price\n", ValueRules::default());
-        assert_eq!(convert(&mut kept, "1, a,2"), "1, a,2");
-        assert!(kept.warnings().is_empty());
-        assert_eq!(convert(&mut kept, "1, a, 2"), "1, a, 2");
-        assert!(kept.warnings().concat().contains("--trim"));
+        let mut untrimmed = rows("id, name, price\n", ValueRules::default());
+        assert_eq!(convert(&mut untrimmed, "1, a,2"), "1, a,2");
+        assert!(untrimmed.warnings().is_empty());
+        assert_eq!(convert(&mut untrimmed, "1, a, 2"), "1, a, 2");
+        assert!(untrimmed.warnings().concat().contains("--trim"));
     }
 
     #[test]

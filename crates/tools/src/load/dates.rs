@@ -75,8 +75,8 @@ pub struct DateCheck {
 impl DateCheck {
     /// Creates a check for CSV rows that have these columns.
     pub fn new(columns: &[TableColumn], delimiter: u8) -> Self {
-        let dated = columns.iter().enumerate().filter(|(_, column)| has_date(column));
-        let columns = dated.map(|(field, column)| DateColumn {
+        let date_columns = columns.iter().enumerate().filter(|(_, column)| has_date(column));
+        let columns = date_columns.map(|(field, column)| DateColumn {
             field,
             name: column.name.clone(),
             alternatives: [(DateOrder::Dmy, Evidence::Absent), (DateOrder::Ymd, Evidence::Absent)],

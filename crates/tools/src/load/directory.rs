@@ -29,11 +29,11 @@ pub(super) async fn files(directory: &Path, target: &Target) -> Result<Vec<(Stri
         return Err(LoadCommandError::Message(format!("{}: no files found", directory.display())));
     }
     let mut client = target.connect().await?;
-    let found = client.query(REFERENCES).await?;
+    let references = client.query(REFERENCES).await?;
     client.close().await;
-    let text = |row: &atoll_cli::client::Row, at| row.get(at).unwrap_or_default().into_owned();
+    let text = |row: &atoll_cli::client::Row, index| row.get(index).unwrap_or_default().into_owned();
     let mut parents: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for row in &found.rows {
+    for row in &references.rows {
         parents.entry(text(row, 0)).or_default().push(text(row, 1));
     }
     files.sort_by_cached_key(|(table, path)| (depth(table, &parents), table.clone(), path.clone()));

@@ -8,7 +8,7 @@ use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_16BE, UTF_16LE};
 use memchr::memchr_iter;
 
 /// The number of bytes decoded at a time.
-const CHUNK: u64 = 64 << 10;
+const CHUNK_BYTES: u64 = 64 << 10;
 
 /// The advice for text that is not UTF-8.
 pub const HINT: &str = "specify the file's encoding, for example with --encoding windows-1252";
@@ -98,7 +98,7 @@ impl<R: Read> Transcoder<R> {
     /// Decodes the next chunk. The decoder holds back an incomplete character until the following one.
     fn advance(&mut self) -> io::Result<()> {
         self.raw.clear();
-        let is_last = self.inner.by_ref().take(CHUNK).read_to_end(&mut self.raw)? == 0;
+        let is_last = self.inner.by_ref().take(CHUNK_BYTES).read_to_end(&mut self.raw)? == 0;
         let capacity = self.decoder.max_utf8_buffer_length_without_replacement(self.raw.len());
         self.text.resize(capacity.expect("a chunk is too small to overflow usize"), 0);
         let (result, _, written) = self.decoder.decode_to_utf8_without_replacement(&self.raw, &mut self.text, is_last);

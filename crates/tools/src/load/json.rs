@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use super::encoding;
 use super::layout::{TableColumn, find_column};
 use super::numbers::json_integer;
-use super::records::MAX_RECORD;
+use super::records::MAX_RECORD_BYTES;
 use super::values::{BadRow, Kind, Replacement, ValueRules};
 
 /// Maximum number of skipped keys that are reported.
@@ -31,13 +31,13 @@ pub struct Objects<R> {
     /// The 1-based number of the next element.
     pub number: u64,
     /// True while inside an array.
-    open: bool,
+    in_array: bool,
 }
 
 impl<R: BufRead> Objects<R> {
     /// Creates a reader for a file for which [`spans_lines`] is true.
     pub fn new(input: R) -> Self {
-        Self { input, number: 1, open: false }
+        Self { input, number: 1, in_array: false }
     }
 
     /// Appends the next element and a newline to `out`. Returns its number, or `None` at the end.
@@ -45,10 +45,10 @@ impl<R: BufRead> Objects<R> {
         let invalid = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         loop {
             match self.input.fill_buf()?.first() {
-                None if self.open => return invalid("unterminated JSON array; the file is truncated".into()),
+                None if self.in_array => return invalid("unterminated JSON array; the file is truncated".into()),
                 None => return Ok(None),
-                Some(b'[') if !self.open => self.open = true,
-                Some(b']') if self.open => self.open = false,
+                Some(b'[') if !self.in_array => self.in_array = true,
+                Some(b']') if self.in_array => self.in_array = false,
                 Some(b',') => {}
                 Some(space) if space.is_ascii_whitespace() => {}
                 Some(_) => break,
@@ -56,7 +56,7 @@ impl<R: BufRead> Objects<R> {
             self.input.consume(1);
         }
         let (start, number) = (out.len(), self.number);
-        let mut scan = Scan::default();
+        let mut scan = ValueScanner::default();
         while !scan.ended {
             let buffer = self.input.fill_buf()?;
             if buffer.is_empty() {
@@ -65,8 +65,8 @@ impl<R: BufRead> Objects<R> {
             let length = scan.advance(buffer);
             out.extend_from_slice(&buffer[..length]);
             self.input.consume(length);
-            if out.len() - start > MAX_RECORD {
-                return invalid(format!("object {number} is longer than {} MiB", MAX_RECORD >> 20));
+            if out.len() - start > MAX_RECORD_BYTES {
+                return invalid(format!("object {number} is longer than {} MiB", MAX_RECORD_BYTES >> 20));
             }
         }
         out.push(b'\n');
@@ -78,26 +78,26 @@ impl<R: BufRead> Objects<R> {
 /// Finds the end of one JSON value. It does not distinguish kinds of brackets, because the parser checks that they
 /// match.
 #[derive(Default)]
-struct Scan {
-    begun: bool,
+struct ValueScanner {
+    started: bool,
     depth: usize,
     quoted: bool,
     escaped: bool,
     ended: bool,
 }
 
-impl Scan {
+impl ValueScanner {
     /// Returns the number of bytes of `buffer` that belong to the value.
     fn advance(&mut self, buffer: &[u8]) -> usize {
-        let mut at = 0;
-        while at < buffer.len() && !self.ended {
+        let mut offset = 0;
+        while offset < buffer.len() && !self.ended {
             if self.quoted && !self.escaped {
-                match memchr2(b'"', b'\\', &buffer[at..]) {
-                    Some(skipped) => at += skipped,
+                match memchr2(b'"', b'\\', &buffer[offset..]) {
+                    Some(skipped) => offset += skipped,
                     None => return buffer.len(),
                 }
             }
-            match buffer[at] {
+            match buffer[offset] {
                 _ if self.escaped => self.escaped = false,
                 b'\\' if self.quoted => self.escaped = true,
                 b'"' => {
@@ -112,16 +112,16 @@ impl Scan {
                 // The delimiter after a number or keyword is not part of it.
                 b',' | b']' | b'}' | b' ' | b'\t' | b'\r' | b'\n' if self.depth == 0 => {
                     self.ended = true;
-                    if self.begun {
-                        return at;
+                    if self.started {
+                        return offset;
                     }
                 }
                 _ => {}
             }
-            self.begun = true;
-            at += 1;
+            self.started = true;
+            offset += 1;
         }
-        at
+        offset
     }
 }
 
@@ -238,33 +238,37 @@ mod tests {
     /// Reads `text` through a buffer of the given size, and returns its elements and the final error.
     fn objects(text: &str, buffer: usize) -> (Vec<String>, String) {
         let mut objects = Objects::new(io::BufReader::with_capacity(buffer, text.as_bytes()));
-        let mut found = Vec::new();
+        let mut elements = Vec::new();
         loop {
-            let mut one = Vec::new();
-            match objects.next(&mut one) {
+            let mut element = Vec::new();
+            match objects.next(&mut element) {
                 Ok(Some(number)) => {
-                    found.push(String::from_utf8(one).expect("UTF-8").trim_end().to_owned());
-                    assert_eq!(number, found.len() as u64);
+                    elements.push(String::from_utf8(element).expect("UTF-8").trim_end().to_owned());
+                    assert_eq!(number, elements.len() as u64);
                 }
-                Ok(None) => return (found, String::new()),
-                Err(error) => return (found, error.to_string()),
+                Ok(None) => return (elements, String::new()),
+                Err(error) => return (elements, error.to_string()),
             }
         }
     }
 
     #[test]
     fn splits_array_into_elements() {
-        let one = r#"{"a": "]},{\"[\\", "b": [1, {"c": 2}]}"#;
+        let element = r#"{"a": "]},{\"[\\", "b": [1, {"c": 2}]}"#;
         for buffer in [1, 2, 7, 1000] {
-            for text in [format!("[{one},{one}]"), format!("\n[\n {one}\n,\n {one},\n]\n"), format!("{one}\n{one}")] {
-                assert_eq!(objects(&text, buffer), (vec![one.to_owned(); 2], String::new()), "{text}");
+            for text in [
+                format!("[{element},{element}]"),
+                format!("\n[\n {element}\n,\n {element},\n]\n"),
+                format!("{element}\n{element}"),
+            ] {
+                assert_eq!(objects(&text, buffer), (vec![element.to_owned(); 2], String::new()), "{text}");
             }
             let others = ["1", "null", "\"x,\"", "[2]", "{}"].map(str::to_owned).to_vec();
             assert_eq!(objects("[1,null , \"x,\",[2],{}]", buffer), (others, String::new()));
             assert_eq!(objects("[]", buffer), (vec![], String::new()));
-            for cut in ["[{}", "[{},", "[{},{\"a\":"] {
-                let (found, error) = objects(cut, buffer);
-                assert!(found == ["{}"] && error.contains("truncated"), "{cut}: {error}");
+            for truncated in ["[{}", "[{},", "[{},{\"a\":"] {
+                let (elements, error) = objects(truncated, buffer);
+                assert!(elements == ["{}"] && error.contains("truncated"), "{truncated}: {error}");
             }
         }
         assert_eq!(objects("]]", 9).0.len(), 2, "malformed input must not cause an endless loop");

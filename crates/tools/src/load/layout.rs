@@ -67,11 +67,11 @@ pub struct Layout {
 impl Layout {
     /// Determines the layout from the options and, if there is one, the header.
     pub fn new(header: Option<&[u8]>, table: &[TableColumn], options: &LayoutOptions<'_>) -> Result<Self, String> {
-        let named = |names: Vec<String>| Header { delimiter: b',', names, unnamed: usize::MAX };
+        let header_of = |names: Vec<String>| Header { delimiter: b',', names, unnamed: usize::MAX };
         let Header { delimiter, names, unnamed } = match header {
             Some(header) if options.columns.is_empty() => read_header(header, table, options.delimiter)?,
-            _ if options.columns.is_empty() => named(table.iter().map(|c| c.name.clone()).collect()),
-            _ => named(options.columns.to_vec()),
+            _ if options.columns.is_empty() => header_of(table.iter().map(|c| c.name.clone()).collect()),
+            _ => header_of(options.columns.to_vec()),
         };
         let delimiter = options.delimiter.unwrap_or(delimiter);
         let (mut columns, mut loaded, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
@@ -86,7 +86,7 @@ impl Layout {
             }
         }
         if let Some(name) = skipped.first().filter(|_| !options.ignore_extra || columns.is_empty()) {
-            let known: Vec<&str> = table.iter().map(|c| c.name.as_str()).collect();
+            let column_names: Vec<&str> = table.iter().map(|c| c.name.as_str()).collect();
             let advice = if columns.is_empty() {
                 "Use --no-header if the first line is data"
             } else {
@@ -96,7 +96,7 @@ impl Layout {
                 "table {} has no column \"{name}\"; it has {}. {advice}, name the file's columns with --columns, \
                  or specify the delimiter with --delimiter",
                 options.table,
-                known.join(", ")
+                column_names.join(", ")
             ));
         }
         let needs_values = options.null.is_empty() && loaded.len() > 1 && columns.iter().any(|c| !c.nullable);
@@ -107,11 +107,11 @@ impl Layout {
     /// Detects from the first row whether rows end with unnamed fields to skip, or with trailing delimiters as in TPC-H
     /// files.
     pub fn inspect_first_row(&mut self, row: &[u8]) {
-        let more = count_fields(row, self.delimiter).saturating_sub(self.loaded.len());
-        if more <= self.max_unnamed {
-            self.loaded.resize(self.loaded.len() + more, false);
-        } else if ends_with(row.strip_suffix(b"\n").unwrap_or(row), self.delimiter, more) {
-            self.trailing = more;
+        let extra_fields = count_fields(row, self.delimiter).saturating_sub(self.loaded.len());
+        if extra_fields <= self.max_unnamed {
+            self.loaded.resize(self.loaded.len() + extra_fields, false);
+        } else if ends_with(row.strip_suffix(b"\n").unwrap_or(row), self.delimiter, extra_fields) {
+            self.trailing = extra_fields;
         }
     }
 
@@ -134,8 +134,8 @@ impl Layout {
             return None;
         }
         // All quotes are closed at the end of a record, so a trailing delimiter is never quoted.
-        let ended = self.trailing > 0 && ends_with(line, self.delimiter, self.trailing);
-        Some(if ended { &line[..line.len() - self.trailing] } else { line })
+        let has_trailing = self.trailing > 0 && ends_with(line, self.delimiter, self.trailing);
+        Some(if has_trailing { &line[..line.len() - self.trailing] } else { line })
     }
 }
 
@@ -152,11 +152,11 @@ pub fn separator_line(record: &[u8]) -> Option<u8> {
 /// Returns the number of the line in `head`, from `first_line` on, that names the most columns of the table.
 pub fn find_header(head: &[u8], first_line: u64, table: &[TableColumn], delimiter: Option<u8>) -> Option<u64> {
     let lines = (1u64..).zip(head.split(|byte| *byte == b'\n')).skip_while(|&(line, _)| line < first_line);
-    let (mut best, mut most_known) = (None, 0);
+    let (mut best, mut best_match_count) = (None, 0);
     for (line, text) in lines.take(HEADER_SEARCH_LINES) {
-        let known = read_header(text, table, delimiter).map_or(0, |header| header.known_names(table));
-        if known > most_known {
-            (best, most_known) = (Some(line), known);
+        let match_count = read_header(text, table, delimiter).map_or(0, |header| header.count_matching_columns(table));
+        if match_count > best_match_count {
+            (best, best_match_count) = (Some(line), match_count);
         }
     }
     best
@@ -171,14 +171,14 @@ struct Header {
 }
 
 impl Header {
-    fn known_names(&self, table: &[TableColumn]) -> usize {
+    fn count_matching_columns(&self, table: &[TableColumn]) -> usize {
         self.names.iter().filter(|name| find_column(table, name).is_some()).count()
     }
 }
 
 /// Splits a header using the delimiter that yields the table's column names.
-fn read_header(header: &[u8], table: &[TableColumn], options: Option<u8>) -> Result<Header, String> {
-    let candidates = options.map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
+fn read_header(header: &[u8], table: &[TableColumn], fixed_delimiter: Option<u8>) -> Result<Header, String> {
+    let candidates = fixed_delimiter.map_or(DELIMITERS.to_vec(), |delimiter| vec![delimiter]);
     let mut parsed_headers = Vec::new();
     for delimiter in candidates {
         let record = fields(header, delimiter).ok_or("could not parse the header")?;
@@ -188,19 +188,22 @@ fn read_header(header: &[u8], table: &[TableColumn], options: Option<u8>) -> Res
         while names.len() > 1 && names.last().is_some_and(|name| name.trim().is_empty()) {
             names.pop();
         }
-        let reading = Header { delimiter, unnamed: record.len() - names.len(), names };
-        let known = reading.known_names(table);
-        parsed_headers.push((known == reading.names.len(), known, reading));
+        let candidate = Header { delimiter, unnamed: record.len() - names.len(), names };
+        let match_count = candidate.count_matching_columns(table);
+        parsed_headers.push((match_count == candidate.names.len(), match_count, candidate));
     }
-    let fitting = parsed_headers.iter().filter(|(fits, ..)| *fits).count();
+    let full_matches = parsed_headers.iter().filter(|(is_full_match, ..)| *is_full_match).count();
     // Prefer the comma if it matches the table, even if column names contain other delimiters.
-    if fitting > 1 && parsed_headers.first().is_some_and(|(fits, ..)| !fits) {
+    if full_matches > 1 && parsed_headers.first().is_some_and(|(is_full_match, ..)| !is_full_match) {
         return Err("the header matches the table with more than one delimiter; specify one with --delimiter".into());
     }
     // Take the first delimiter that matches the table, or else the closest match for the error message. The order is
     // reversed because `max_by_key` returns the last of equal elements.
-    let best = parsed_headers.into_iter().rev().max_by_key(|(fits, known, _)| (*fits, if *fits { 0 } else { *known }));
-    best.map(|(_, _, reading)| reading).ok_or_else(|| "could not parse the header".into())
+    let best = parsed_headers
+        .into_iter()
+        .rev()
+        .max_by_key(|(is_full_match, match_count, _)| (*is_full_match, if *is_full_match { 0 } else { *match_count }));
+    best.map(|(_, _, candidate)| candidate).ok_or_else(|| "could not parse the header".into())
 }
 
 /// Returns the position of the column that a header name or JSON key refers to.
@@ -241,14 +244,14 @@ mod tests {
         [("id", false), ("name", true), ("a;b", true), ("a", true), ("b", true)].map(column).to_vec()
     }
 
-    fn given(delimiter: Option<u8>) -> LayoutOptions<'static> {
+    fn options_with(delimiter: Option<u8>) -> LayoutOptions<'static> {
         LayoutOptions { table: "t", delimiter, columns: &[], null: "", ignore_extra: false }
     }
 
     #[test]
     fn detects_delimiter_from_header() {
         let read = |header: &str, delimiter| {
-            let layout = Layout::new(Some(header.as_bytes()), &table(), &given(delimiter))?;
+            let layout = Layout::new(Some(header.as_bytes()), &table(), &options_with(delimiter))?;
             Ok::<_, String>((
                 char::from(layout.delimiter),
                 layout.columns.into_iter().map(|c| c.name).collect::<Vec<_>>().join(" "),
@@ -292,7 +295,7 @@ mod tests {
 
     #[test]
     fn extra_fields_are_skipped_on_request() {
-        let ignoring = LayoutOptions { ignore_extra: true, ..given(None) };
+        let ignoring = LayoutOptions { ignore_extra: true, ..options_with(None) };
         let loaded = |header: Option<&str>, first: &str| {
             let mut layout = Layout::new(header.map(str::as_bytes), &table(), &ignoring)?;
             layout.inspect_first_row(first.as_bytes());
@@ -328,7 +331,7 @@ mod tests {
             ("1|a\n", " \t\n", None),
             ("1|a\n", "||\n", None),
         ] {
-            let mut layout = Layout::new(Some(b"id|name\n"), &table(), &given(None)).expect("a header");
+            let mut layout = Layout::new(Some(b"id|name\n"), &table(), &options_with(None)).expect("a header");
             layout.inspect_first_row(first.as_bytes());
             assert_eq!(layout.row(record.as_bytes()), row.map(str::as_bytes), "{first:?}, {record:?}");
         }
@@ -337,7 +340,7 @@ mod tests {
     #[test]
     fn a_line_without_values_may_be_a_row() {
         let row = |header: &str, record: &'static str| {
-            let layout = Layout::new(Some(header.as_bytes()), &table(), &given(None)).expect("a header");
+            let layout = Layout::new(Some(header.as_bytes()), &table(), &options_with(None)).expect("a header");
             layout.row(record.as_bytes())
         };
         assert_eq!(row("name,a\n", ",\n"), Some(&b","[..]));
@@ -349,7 +352,8 @@ mod tests {
     #[test]
     fn suggests_another_delimiter_for_an_unsplit_row() {
         let names = ["id".to_owned(), "name".to_owned()];
-        let layout = Layout::new(None, &table(), &LayoutOptions { columns: &names, ..given(None) }).expect("columns");
+        let layout =
+            Layout::new(None, &table(), &LayoutOptions { columns: &names, ..options_with(None) }).expect("columns");
         for (row, suggestion) in [("1;a\n", Some(';')), ("1;a,b\n", None), ("1\n", None)] {
             assert_eq!(layout.suggest_delimiter(row.as_bytes()), suggestion, "{row:?}");
         }

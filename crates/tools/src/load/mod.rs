@@ -216,14 +216,14 @@ async fn load(args: &LoadArgs) -> Result<bool, LoadCommandError> {
     let interrupt = Interrupt::listen();
     for (i, (table, file)) in files.iter().enumerate() {
         let args = LoadArgs { table: Some(table.clone()), ..args.clone() };
-        let done = load_file(&args, &target, &columns[table], file, check_dates, &interrupt).await;
+        let result = load_file(&args, &target, &columns[table], file, check_dates, &interrupt).await;
         let remaining = &files[i + 1..];
-        if !remaining.is_empty() && (interrupt.graceful.is_cancelled() || !matches!(done, Ok(true))) {
+        if !remaining.is_empty() && (interrupt.graceful.is_cancelled() || !matches!(result, Ok(true))) {
             let names: Vec<String> = remaining.iter().map(|(_, file)| file.display().to_string()).collect();
             term::eprint_line(format_args!("not started: {}", names.join(", ")));
-            return done.map(|_| false);
+            return result.map(|_| false);
         }
-        if !done? {
+        if !result? {
             return Ok(false);
         }
     }
@@ -238,9 +238,9 @@ fn expand(patterns: &[String]) -> Result<Vec<PathBuf>, LoadCommandError> {
             files.push(PathBuf::from(pattern));
             continue;
         }
-        let found = glob::glob(pattern).map_err(|e| LoadCommandError::Message(format!("{pattern}: {e}")))?;
+        let matches = glob::glob(pattern).map_err(|e| LoadCommandError::Message(format!("{pattern}: {e}")))?;
         let before = files.len();
-        for file in found {
+        for file in matches {
             files.push(file.map_err(|e| LoadCommandError::Message(e.to_string()))?);
         }
         if files.len() == before {
@@ -299,15 +299,15 @@ async fn load_file(
     interrupt: &Interrupt,
 ) -> Result<bool, LoadCommandError> {
     let file_name = if file.as_os_str() == "-" { "stdin".to_owned() } else { file.display().to_string() };
-    let read = Arc::new(AtomicU64::new(0));
+    let bytes_read = Arc::new(AtomicU64::new(0));
     let size = std::fs::metadata(file).ok().filter(std::fs::Metadata::is_file).map(|m| m.len());
     let path = args.rejects.clone().unwrap_or_else(|| PathBuf::from(format!("{file_name}.rej")));
     let rejects = Arc::new(RejectFile::new(path, args.from_line > 1));
     let counters = Arc::new(Counters { abort: interrupt.immediate.clone(), ..Counters::default() });
     let opening = spawn_detached({
         let (args, columns, file) = (args.clone(), columns.to_vec(), file.to_owned());
-        let (read, counters, rejects) = (read.clone(), counters.clone(), rejects.clone());
-        move || Reader::open(args, columns, &file, check_dates, read, counters, rejects)
+        let (bytes_read, counters, rejects) = (bytes_read.clone(), counters.clone(), rejects.clone());
+        move || Reader::open(args, columns, &file, check_dates, bytes_read, counters, rejects)
     });
     let opened = tokio::select! {
         opened = opening => opened?,
@@ -316,7 +316,7 @@ async fn load_file(
     let reader = opened.map_err(|reason| LoadCommandError::Message(format!("{file_name}: {reason}")))?;
     let unit = reader.unit();
 
-    let progress = Progress::start(&file_name, Measure::Bytes(read, size), counters.clone());
+    let progress = Progress::start(&file_name, Measure::Bytes(bytes_read, size), counters.clone());
     let stopper = interrupt.spawn_stop_watcher(counters.clone());
     let (sender, receiver) = mpsc::channel(usize::from(args.jobs));
     let loader = Loader { target: target.clone(), jobs: usize::from(args.jobs), max_errors: args.max_errors };
@@ -330,9 +330,9 @@ async fn load_file(
     });
     let reading = spawn_detached(move || reader.pump(&sender));
     let outcome = work.await.map_err(|e| LoadCommandError::Message(format!("loader task failed: {e}")))?;
-    let ended = tokio::select! {
+    let read_result = tokio::select! {
         biased;
-        ended = reading => ended?,
+        read_result = reading => read_result?,
         () = interrupt.immediate.cancelled() => ReadResult::default(),
     };
     stopper.abort();
@@ -349,13 +349,13 @@ async fn load_file(
             rejects.path().display()
         ));
     }
-    for warning in &ended.warnings {
+    for warning in &read_result.warnings {
         term::eprint_line(format_args!("{file_name}: warning: {warning}"));
     }
     if let Some(failure) = &outcome.failure {
         term::eprint_error(format_args!("{file_name}: {failure}"));
     }
-    if let Some(error) = &ended.error {
+    if let Some(error) = &read_result.error {
         term::eprint_error(format_args!("{file_name}: {error}"));
     }
     if rejected > args.max_errors {
@@ -369,17 +369,17 @@ async fn load_file(
             ));
         }
     }
-    let rest = if interrupt.immediate.is_cancelled() {
+    let resume_line = if interrupt.immediate.is_cancelled() {
         // Rows that were read but not sent are discarded. Batches are sent in order, so resume after the last one.
-        Some(outcome.parts.iter().map(|part| part.last + 1).max().unwrap_or(args.from_line))
+        Some(outcome.ranges.iter().map(|part| part.last + 1).max().unwrap_or(args.from_line))
     } else {
-        outcome.resume.or(ended.rest)
+        outcome.resume_line.or(read_result.resume_line)
     };
-    let done = rest.is_none() && outcome.failure.is_none() && rejected <= args.max_errors;
-    if !done {
-        let report = LoadReport::new(outcome.parts, rest, unit);
+    let is_complete = resume_line.is_none() && outcome.failure.is_none() && rejected <= args.max_errors;
+    if !is_complete {
+        let report = LoadReport::new(outcome.ranges, resume_line, unit);
         term::eprint_line(format_args!("{file_name}: {}", report.summary(loaded, rejected)));
         report.advice().iter().for_each(|step| term::eprint_line(format_args!("{file_name}: {step}")));
     }
-    Ok(done)
+    Ok(is_complete)
 }

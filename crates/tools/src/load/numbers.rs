@@ -49,7 +49,7 @@ impl ThousandsSeparator {
 
 /// The result of parsing a value of a number column.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Reading {
+pub enum NumberConversion {
     /// The value is sent unchanged, and the server accepts or rejects it.
     Unchanged,
     /// This text is sent instead.
@@ -83,22 +83,22 @@ impl NumberFormat {
     }
 
     /// Reads a value for a number column. `integer` is true for the integer types.
-    pub fn read(self, text: &str, integer: bool) -> Reading {
+    pub fn read(self, text: &str, integer: bool) -> NumberConversion {
         let text = text.trim_ascii();
         let is_plain = text.strip_prefix('-').unwrap_or(text).bytes().all(|b| b.is_ascii_digit());
         if is_plain || (!integer && self.is_default() && text.is_ascii()) {
-            return Reading::Unchanged;
+            return NumberConversion::Unchanged;
         }
         let Some(number) = self.parse(text) else {
             // The server would misread the point as a decimal point.
             let is_misleading = self.decimal_char() == ',' && text.contains('.');
-            return if is_misleading { Reading::Invalid } else { Reading::Unchanged };
+            return if is_misleading { NumberConversion::Invalid } else { NumberConversion::Unchanged };
         };
         if integer && (number.may_be_rounded() || (self.is_default() && is_grouped_by_points(text))) {
-            return Reading::Invalid;
+            return NumberConversion::Invalid;
         }
         let converted = if integer { number.to_integer() } else { Some(number.to_decimal()) };
-        converted.map_or(Reading::Invalid, Reading::Converted)
+        converted.map_or(NumberConversion::Invalid, NumberConversion::Converted)
     }
 
     fn decimal_char(self) -> char {
@@ -202,7 +202,7 @@ pub fn hint(text: &str, integer: bool) -> Option<String> {
         if integer && format.parse(text).is_some_and(|number| number.may_be_rounded()) {
             return Some("a spreadsheet may have rounded this number; save the file with all digits".into());
         }
-        if let Reading::Converted(value) = format.read(text, integer)
+        if let NumberConversion::Converted(value) = format.read(text, integer)
             && !values.contains(&value)
         {
             options.push(format!("{flags} if it means {value}"));
@@ -265,8 +265,8 @@ mod tests {
         NumberFormat { decimal: None, thousands: Some(separator) }
     }
 
-    fn converted(text: &str) -> Reading {
-        Reading::Converted(text.into())
+    fn converted(text: &str) -> NumberConversion {
+        NumberConversion::Converted(text.into())
     }
 
     #[test]
@@ -288,10 +288,10 @@ mod tests {
             assert_eq!(read(text), converted(value), "{text}");
         }
         for text in ["1.5", "1.0000000000000000001", "1e-1", "1e999999999", "1.000", "-12.000", "1.23457E+11"] {
-            assert_eq!(read(text), Reading::Invalid, "{text}");
+            assert_eq!(read(text), NumberConversion::Invalid, "{text}");
         }
         for text in ["12", "-12", "", ".", "e3", "1,000", "1.0.0", "n/a"] {
-            assert_eq!(read(text), Reading::Unchanged, "{text}");
+            assert_eq!(read(text), NumberConversion::Unchanged, "{text}");
         }
         assert_eq!(json_integer("1.000").as_deref(), Some("1"));
         assert_eq!(json_integer("1e12").as_deref(), Some("1000000000000"));
@@ -300,11 +300,11 @@ mod tests {
 
     #[test]
     fn separators_follow_the_flags() {
-        assert_eq!(NumberFormat::default().read("1,234", false), Reading::Unchanged);
+        assert_eq!(NumberFormat::default().read("1,234", false), NumberConversion::Unchanged);
         assert_eq!(COMMA.read("-1,234", false), converted("-1.234"));
         assert_eq!(COMMA.read("1,5E-3", false), converted("1.5e-3"));
         assert_eq!(COMMA.read("7,0", true), converted("7"));
-        assert_eq!(COMMA.read("NaN", false), Reading::Unchanged);
+        assert_eq!(COMMA.read("NaN", false), NumberConversion::Unchanged);
         assert_eq!(grouped(ThousandsSeparator::Point).read("1.234.567,5", false), converted("1234567.5"));
         assert_eq!(grouped(ThousandsSeparator::Point).read("1.000", true), converted("1000"));
         assert_eq!(grouped(ThousandsSeparator::Comma).read("12,34,567.5", false), converted("1234567.5"));
@@ -314,11 +314,11 @@ mod tests {
 
     #[test]
     fn a_number_that_contradicts_the_flags_is_not_converted() {
-        assert_eq!(COMMA.read("1.234", false), Reading::Invalid);
+        assert_eq!(COMMA.read("1.234", false), NumberConversion::Invalid);
         for text in ["1.5", "0.125", "1234.567"] {
-            assert_eq!(grouped(ThousandsSeparator::Point).read(text, false), Reading::Invalid, "{text}");
+            assert_eq!(grouped(ThousandsSeparator::Point).read(text, false), NumberConversion::Invalid, "{text}");
         }
-        assert_eq!(grouped(ThousandsSeparator::Comma).read("1,5", false), Reading::Unchanged);
+        assert_eq!(grouped(ThousandsSeparator::Comma).read("1,5", false), NumberConversion::Unchanged);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A COPY loads all of its rows or none. A rejected batch is split, at the line that the server reports or else in the
 //! middle, until each bad row is isolated.
 //!
-//! Invariant: every submitted row is loaded, passed to the reject sink, or in a batch at or after [`Outcome::resume`].
+//! Invariant: every submitted row is loaded, passed to the reject sink, or in a batch at or after [`Outcome::resume_line`].
 //! No row is dropped silently. Memory is bounded by `jobs` active batches and as many queued ones.
 
 use std::ops::Range;
@@ -55,19 +55,19 @@ impl Batch {
     }
 
     fn slice(&self, rows: Range<usize>) -> &[u8] {
-        cut(&self.data, &self.ends, rows)
+        slice_rows(&self.data, &self.ends, rows)
     }
 
     /// Returns a row as it appears in the source.
     fn source_row(&self, row: usize) -> &[u8] {
         match &self.raw {
-            Some((data, ends)) => cut(data, ends, row..row + 1),
+            Some((data, ends)) => slice_rows(data, ends, row..row + 1),
             None => self.slice(row..row + 1),
         }
     }
 }
 
-fn cut<'a>(data: &'a [u8], ends: &[usize], rows: Range<usize>) -> &'a [u8] {
+fn slice_rows<'a>(data: &'a [u8], ends: &[usize], rows: Range<usize>) -> &'a [u8] {
     let start = rows.start.checked_sub(1).map_or(0, |previous| ends[previous]);
     let end = rows.end.checked_sub(1).map_or(0, |last| ends[last]);
     &data[start..end]
@@ -130,9 +130,9 @@ pub struct LineRange {
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// The outcomes of the attempted rows, in no particular order.
-    pub parts: Vec<LineRange>,
+    pub ranges: Vec<LineRange>,
     /// The line of the first row that was read but not attempted.
-    pub resume: Option<u64>,
+    pub resume_line: Option<u64>,
     /// The error that stopped the load.
     pub failure: Option<LoadError>,
 }
@@ -267,7 +267,7 @@ impl Shared {
 
     fn record_outcome(&self, batch: &Batch, rows: Range<usize>, outcome: RowsOutcome) {
         if let (Some(&first), Some(&last)) = (batch.lines[rows.clone()].first(), batch.lines[rows].last()) {
-            self.outcome.lock().parts.push(LineRange { first, last, outcome });
+            self.outcome.lock().ranges.push(LineRange { first, last, outcome });
         }
     }
 
@@ -300,7 +300,7 @@ impl Shared {
     }
 
     fn record_skipped(&self, batch: &Batch) {
-        let resume = &mut self.outcome.lock().resume;
+        let resume = &mut self.outcome.lock().resume_line;
         if let Some(&line) = batch.lines.first() {
             *resume = Some(resume.map_or(line, |earlier| earlier.min(line)));
         }
@@ -424,9 +424,9 @@ fn is_row_error(error: &ClientError) -> bool {
     let ClientError::Server(e) = error else {
         return false;
     };
-    let of_a_column =
+    let names_column =
         || row_in_error_context(error).is_some() && e.context.as_ref().is_some_and(|c| c.contains(", column "));
-    e.code.starts_with("22") || e.code.starts_with("23") || e.code == "54000" || (e.code == "0A000" && of_a_column())
+    e.code.starts_with("22") || e.code.starts_with("23") || e.code == "54000" || (e.code == "0A000" && names_column())
 }
 
 /// Returns the 0-based row named in an error's context (`COPY t, line 5, column a: ...`). This is only a hint, and a

@@ -26,7 +26,7 @@ pub enum Measure {
 pub struct Progress {
     bar: ProgressBar,
     counters: Arc<Counters>,
-    began: Instant,
+    started_at: Instant,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -47,34 +47,35 @@ impl Progress {
             bar.set_style(style.progress_chars("━╸─"));
         }
         bar.set_prefix(label.to_owned());
-        let (began, shown, counted, label) = (Instant::now(), bar.clone(), counters.clone(), label.to_owned());
+        let (started_at, task_bar, task_counters, label) =
+            (Instant::now(), bar.clone(), counters.clone(), label.to_owned());
         let task = tokio::spawn(async move {
-            let hidden = shown.is_hidden();
+            let hidden = task_bar.is_hidden();
             let mut ticks = tokio::time::interval(if hidden { LINE_INTERVAL } else { BAR_INTERVAL });
             ticks.tick().await;
             loop {
                 ticks.tick().await;
-                let rows = counted.loaded.load(Ordering::Relaxed);
-                let message = format!("{} rows, {}/s", term::thousands(rows), rate(rows, began.elapsed()));
+                let rows = task_counters.loaded.load(Ordering::Relaxed);
+                let message = format!("{} rows, {}/s", term::thousands(rows), rate(rows, started_at.elapsed()));
                 if hidden {
                     term::eprint_line(format_args!("{label}: {message}"));
                     continue;
                 }
-                shown.set_position(match &measure {
+                task_bar.set_position(match &measure {
                     Measure::Bytes(read, _) => read.load(Ordering::Relaxed),
                     Measure::Rows(_) => rows,
                 });
-                shown.set_message(message);
+                task_bar.set_message(message);
             }
         });
-        Self { bar, counters, began, task }
+        Self { bar, counters, started_at, task }
     }
 
     /// Removes the bar and returns a summary line.
     pub fn finish(self) -> String {
         self.task.abort();
         self.bar.finish_and_clear();
-        let elapsed = self.began.elapsed();
+        let elapsed = self.started_at.elapsed();
         let rows = self.counters.loaded.load(Ordering::Acquire);
         format!("{} rows in {:.2} s ({} rows/s)", term::thousands(rows), elapsed.as_secs_f64(), rate(rows, elapsed))
     }

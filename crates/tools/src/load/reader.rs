@@ -30,7 +30,7 @@ pub struct Reader {
     source: Source,
     converter: Converter,
     /// The first row of a CSV file, which was read ahead to detect the layout.
-    first: Option<(u64, Vec<u8>)>,
+    first_row: Option<(u64, Vec<u8>)>,
     statement: Arc<str>,
     batch: Batch,
     dates: DateCheck,
@@ -75,7 +75,7 @@ impl Converter {
 #[derive(Debug, Default)]
 pub struct ReadResult {
     /// The first line that was not sent, or `None` if all were.
-    pub rest: Option<u64>,
+    pub resume_line: Option<u64>,
     /// The read error at that line.
     pub error: Option<io::Error>,
     /// Warnings about values that were skipped or may have been misread.
@@ -93,14 +93,14 @@ impl Reader {
         columns: Vec<TableColumn>,
         file: &Path,
         check_dates: bool,
-        read: Arc<AtomicU64>,
+        bytes_read: Arc<AtomicU64>,
         counters: Arc<Counters>,
         rejects: Arc<RejectFile>,
     ) -> Result<Self, String> {
         let numbers = NumberFormat::new(args.decimal, args.thousands)?;
         let rules = ValueRules { numbers, null: args.null.clone(), trim: args.trim };
-        let text = text::open(file, args.encoding, read).map_err(|e| e.to_string())?;
-        let mut first = None;
+        let text = text::open(file, args.encoding, bytes_read).map_err(|e| e.to_string())?;
+        let mut first_row = None;
         let (source, converter) = match args.format.unwrap_or_else(|| Format::of(file)) {
             Format::Json => {
                 let source = if spans_lines(&text.head) {
@@ -112,7 +112,7 @@ impl Reader {
             }
             Format::Csv => {
                 let mut records = Records::new(text.input, Some(b'"'));
-                let layout = read_csv_layout(&args, &columns, &text.head, &mut records, &mut first)?;
+                let layout = read_csv_layout(&args, &columns, &text.head, &mut records, &mut first_row)?;
                 (Source::Records(records), Converter::Csv(CsvRows::new(layout, rules)))
             }
         };
@@ -133,7 +133,7 @@ impl Reader {
         );
         let (statement, batch) = (statement.into(), Batch::default());
         let must_load_all = args.max_errors == 0 && args.from_line <= 1 && args.to_line.is_none();
-        let reader = Self { args, source, converter, first, statement, batch, dates, counters, rejects };
+        let reader = Self { args, source, converter, first_row, statement, batch, dates, counters, rejects };
         if must_load_all {
             // Failing before the first row is loaded lets the user repeat the command with --encoding.
             check_utf8(&text.head, reader.line())?;
@@ -148,7 +148,7 @@ impl Reader {
 
     /// Returns the line on which the next record starts.
     fn line(&self) -> u64 {
-        match (&self.first, &self.source) {
+        match (&self.first_row, &self.source) {
             (Some((line, _)), _) => *line,
             (None, Source::Records(records)) => records.line,
             (None, Source::JsonObjects(objects)) => objects.number,
@@ -161,8 +161,8 @@ impl Reader {
         loop {
             if self.counters.stop.load(Ordering::Acquire) {
                 // Rows that were read but not sent count as unread.
-                let rest = self.batch.lines.first().copied().unwrap_or(self.line());
-                return self.finish(Some(rest), None);
+                let resume_line = self.batch.lines.first().copied().unwrap_or(self.line());
+                return self.finish(Some(resume_line), None);
             }
             let before = self.line();
             match self.step(&mut record) {
@@ -184,17 +184,17 @@ impl Reader {
         self.finish(None, None)
     }
 
-    fn finish(self, rest: Option<u64>, error: Option<io::Error>) -> ReadResult {
+    fn finish(self, resume_line: Option<u64>, error: Option<io::Error>) -> ReadResult {
         let unit = self.unit();
         let mut warnings = self.converter.warnings();
-        warnings.extend(self.dates.ambiguities().iter().map(|doubt| doubt.warning(unit)));
-        ReadResult { rest, error, warnings }
+        warnings.extend(self.dates.ambiguities().iter().map(|ambiguity| ambiguity.warning(unit)));
+        ReadResult { resume_line, error, warnings }
     }
 
     /// Reads one record. Returns false at the end of the input.
     fn step(&mut self, record: &mut Vec<u8>) -> io::Result<bool> {
         record.clear();
-        let line = match self.first.take() {
+        let line = match self.first_row.take() {
             Some((line, first)) => {
                 *record = first;
                 line
@@ -289,8 +289,8 @@ fn read_csv_layout(
     if !args.no_header {
         let is_text = |record: &[u8]| !record.trim_ascii_start().is_empty();
         header = next(&is_text)?;
-        if let Some(named) = header.as_ref().and_then(|(_, record)| separator_line(record)) {
-            delimiter = delimiter.or(Some(named));
+        if let Some(declared_delimiter) = header.as_ref().and_then(|(_, record)| separator_line(record)) {
+            delimiter = delimiter.or(Some(declared_delimiter));
             header = next(&is_text)?;
         }
         if header.is_none() {
@@ -311,11 +311,12 @@ fn read_csv_layout(
         && args.columns.is_empty()
         && let Some((line, text)) = &header
         && !text.trim_ascii_end().contains(&b'\n')
-        && let Some(found) = find_header(head, *line, columns, delimiter).filter(|found| *found > *line)
+        && let Some(header_line) =
+            find_header(head, *line, columns, delimiter).filter(|header_line| *header_line > *line)
     {
-        let above = found - 1;
+        let above = header_line - 1;
         return Err(format!(
-            "the header seems to be in line {found}; skip the lines above it with --skip-lines {above}"
+            "the header seems to be in line {header_line}; skip the lines above it with --skip-lines {above}"
         ));
     }
     let mut layout = layout?;

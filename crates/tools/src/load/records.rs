@@ -8,7 +8,7 @@ use std::io::{self, BufRead, Read};
 use memchr::{memchr_iter, memchr2};
 
 /// Maximum size of a record. Without a limit, an unclosed quote would consume the whole file.
-pub const MAX_RECORD: usize = 64 << 20;
+pub const MAX_RECORD_BYTES: usize = 64 << 20;
 
 /// Splits a CSV row as COPY does: a quote anywhere in a field starts or ends a quoted part. Fields keep their quotes.
 pub fn split_fields(row: &[u8], delimiter: u8) -> impl Iterator<Item = &[u8]> {
@@ -47,7 +47,8 @@ impl<R: BufRead> Records<R> {
     pub fn next(&mut self, out: &mut Vec<u8>) -> io::Result<Option<u64>> {
         // Fast path: most records are entirely in the buffer and have no quotes.
         let buffer = self.input.fill_buf()?;
-        if let Some(end) = memchr2(b'\n', self.quote.unwrap_or(b'\n'), buffer).filter(|at| buffer[*at] == b'\n') {
+        if let Some(end) = memchr2(b'\n', self.quote.unwrap_or(b'\n'), buffer).filter(|offset| buffer[*offset] == b'\n')
+        {
             let length = buffer[..end].iter().rposition(|b| *b != b'\r').map_or(0, |last| last + 1);
             out.extend_from_slice(&buffer[..length]);
             out.push(b'\n');
@@ -60,17 +61,17 @@ impl<R: BufRead> Records<R> {
         loop {
             let from = out.len();
             // `take` bounds memory use for a file without newlines.
-            let limit = (MAX_RECORD - (from - start)) as u64;
+            let limit = (MAX_RECORD_BYTES - (from - start)) as u64;
             let n = self.input.by_ref().take(limit).read_until(b'\n', out)?;
             let ended = out.ends_with(b"\n");
             if let Some(quote) = self.quote {
                 quotes += memchr_iter(quote, &out[from..]).count();
             }
             self.line += u64::from(n > 0);
-            if n == 0 && out.len() - start >= MAX_RECORD {
+            if n == 0 && out.len() - start >= MAX_RECORD_BYTES {
                 let reason = format!(
                     "the record that starts on line {line} is longer than {} MiB; check for an unclosed quote",
-                    MAX_RECORD >> 20
+                    MAX_RECORD_BYTES >> 20
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
             }
@@ -93,30 +94,30 @@ mod tests {
     use super::*;
 
     fn records(text: &str, quote: Option<u8>) -> Vec<(u64, String)> {
-        let whole = cut(text, quote, usize::from(u16::MAX));
-        assert_eq!(cut(text, quote, 2), whole, "the result should not depend on the buffer size");
+        let whole = read_with_buffer(text, quote, usize::from(u16::MAX));
+        assert_eq!(read_with_buffer(text, quote, 2), whole, "the result should not depend on the buffer size");
         whole
     }
 
-    fn cut(text: &str, quote: Option<u8>, buffer: usize) -> Vec<(u64, String)> {
+    fn read_with_buffer(text: &str, quote: Option<u8>, buffer: usize) -> Vec<(u64, String)> {
         let input = io::BufReader::with_capacity(buffer, text.as_bytes());
-        let (mut reader, mut found) = (Records::new(input, quote), Vec::new());
+        let (mut reader, mut records) = (Records::new(input, quote), Vec::new());
         loop {
             let mut record = Vec::new();
             match reader.next(&mut record).expect("reading from memory should succeed") {
-                Some(line) => found.push((line, String::from_utf8(record).expect("UTF-8"))),
-                None => return found,
+                Some(line) => records.push((line, String::from_utf8(record).expect("UTF-8"))),
+                None => return records,
             }
         }
     }
 
     #[test]
     fn records_may_span_lines_and_keep_their_numbers() {
-        let of = |text| records(text, Some(b'"'));
-        assert_eq!(of("a,b\r\n1,2"), [(1, "a,b\n".into()), (2, "1,2\n".into())]);
-        assert_eq!(of("1,\"x\ny\"\n2,z\n"), [(1, "1,\"x\ny\"\n".into()), (3, "2,z\n".into())]);
-        assert_eq!(of("\"a\"\"\nb\"\nc\n"), [(1, "\"a\"\"\nb\"\n".into()), (3, "c\n".into())]);
-        assert_eq!(of(""), []);
+        let csv_records = |text| records(text, Some(b'"'));
+        assert_eq!(csv_records("a,b\r\n1,2"), [(1, "a,b\n".into()), (2, "1,2\n".into())]);
+        assert_eq!(csv_records("1,\"x\ny\"\n2,z\n"), [(1, "1,\"x\ny\"\n".into()), (3, "2,z\n".into())]);
+        assert_eq!(csv_records("\"a\"\"\nb\"\nc\n"), [(1, "\"a\"\"\nb\"\n".into()), (3, "c\n".into())]);
+        assert_eq!(csv_records(""), []);
         assert_eq!(records("it's\n\"\n", None), [(1, "it's\n".into()), (2, "\"\n".into())]);
     }
 }

@@ -8,9 +8,9 @@ use super::pipeline::{LineRange, RowsOutcome};
 #[derive(Debug, PartialEq, Eq)]
 pub struct LoadReport {
     /// The line ranges in file order. Adjacent ranges are merged if they have the same outcome, unless it is unknown.
-    parts: Vec<LineRange>,
+    ranges: Vec<LineRange>,
     /// The line from which on nothing was loaded, and at which the load can resume.
-    rest: Option<u64>,
+    resume_line: Option<u64>,
     /// The unit of positions: `line`, or `object` for a JSON array.
     unit: &'static str,
 }
@@ -18,21 +18,21 @@ pub struct LoadReport {
 impl LoadReport {
     /// Builds the report from ranges in any order. `resume_line` is the first line that was not attempted, or `None` if
     /// all were.
-    pub fn new(mut tried: Vec<LineRange>, mut rest: Option<u64>, unit: &'static str) -> Self {
-        tried.sort_by_key(|part| part.first);
-        let mut parts: Vec<LineRange> = Vec::new();
-        for part in tried {
-            match parts.last_mut() {
+    pub fn new(mut attempted: Vec<LineRange>, mut resume_line: Option<u64>, unit: &'static str) -> Self {
+        attempted.sort_by_key(|part| part.first);
+        let mut ranges: Vec<LineRange> = Vec::new();
+        for part in attempted {
+            match ranges.last_mut() {
                 Some(last) if last.outcome == part.outcome && part.outcome != RowsOutcome::Unknown => {
                     last.last = part.last
                 }
-                _ => parts.push(part),
+                _ => ranges.push(part),
             }
         }
-        if let Some(missing) = parts.pop_if(|part| part.outcome == RowsOutcome::Missing) {
-            rest = Some(missing.first);
+        if let Some(missing) = ranges.pop_if(|part| part.outcome == RowsOutcome::Missing) {
+            resume_line = Some(missing.first);
         }
-        Self { parts, rest, unit }
+        Self { ranges, resume_line, unit }
     }
 
     /// Describes which rows are in the table, given the numbers of loaded and rejected rows.
@@ -56,8 +56,8 @@ impl LoadReport {
         if let Some(lines) = self.lines(RowsOutcome::Missing) {
             let _ = write!(out, "; {lines} were not loaded");
         }
-        if let Some(rest) = self.rest {
-            let _ = write!(out, "; nothing from {} {rest} on was loaded", self.unit);
+        if let Some(resume_line) = self.resume_line {
+            let _ = write!(out, "; nothing from {} {resume_line} on was loaded", self.unit);
         }
         out
     }
@@ -65,7 +65,7 @@ impl LoadReport {
     /// Returns the steps for loading the missing rows.
     pub fn advice(&self) -> Vec<String> {
         let mut steps = Vec::new();
-        for part in &self.parts {
+        for part in &self.ranges {
             let flags = format!("--from-line {} --to-line {}", part.first, part.last);
             match part.outcome {
                 RowsOutcome::Done => {}
@@ -76,12 +76,12 @@ impl LoadReport {
                 RowsOutcome::Missing => steps.push(format!("load {} with {flags}", self.span(part))),
             }
         }
-        steps.extend(self.rest.map(|rest| format!("continue with --from-line {rest}")));
+        steps.extend(self.resume_line.map(|resume_line| format!("continue with --from-line {resume_line}")));
         steps
     }
 
     fn lines(&self, outcome: RowsOutcome) -> Option<String> {
-        let spans: Vec<String> = self.parts.iter().filter(|p| p.outcome == outcome).map(|p| self.span(p)).collect();
+        let spans: Vec<String> = self.ranges.iter().filter(|p| p.outcome == outcome).map(|p| self.span(p)).collect();
         (!spans.is_empty()).then(|| spans.join(" and "))
     }
 
@@ -100,9 +100,9 @@ mod tests {
 
     #[test]
     fn merges_adjacent_ranges() {
-        let parts =
+        let ranges =
             vec![part(21, 29, RowsOutcome::Done), part(2, 10, RowsOutcome::Done), part(12, 20, RowsOutcome::Done)];
-        let report = LoadReport::new(parts, Some(31), "line");
+        let report = LoadReport::new(ranges, Some(31), "line");
         assert_eq!(report.summary(20, 0), "lines 2 to 29 are in the table; nothing from line 31 on was loaded");
         assert_eq!(report.advice(), ["continue with --from-line 31"]);
         let report =
@@ -116,13 +116,13 @@ mod tests {
 
     #[test]
     fn reports_unknown_and_missing_ranges() {
-        let parts = vec![
+        let ranges = vec![
             part(1, 10, RowsOutcome::Missing),
             part(11, 20, RowsOutcome::Done),
             part(21, 30, RowsOutcome::Unknown),
             part(31, 40, RowsOutcome::Unknown),
         ];
-        let report = LoadReport::new(parts, None, "object");
+        let report = LoadReport::new(ranges, None, "object");
         assert_eq!(
             report.summary(10, 0),
             "objects 11 to 20 are in the table; objects 21 to 30 and objects 31 to 40 may or may not be loaded; \

@@ -117,8 +117,8 @@ async fn stopped_load_can_be_resumed() {
     let next = processed.last().expect("at least one row should be processed") + 1;
     assert!(processed.iter().copied().eq(2..next), "no row should be skipped");
     assert!(rejects.iter().any(|(line, code, _)| (*line, code.as_str()) == (1236, "22P02")));
-    let rest = next.to_string();
-    assert!(fixture.load(&["--from-line", &rest, &file]).await);
+    let resume_line = next.to_string();
+    assert!(fixture.load(&["--from-line", &resume_line, &file]).await);
     assert_eq!(fixture.ids().await.len() + rejects.len(), 5000);
 }
 
@@ -153,10 +153,12 @@ async fn rows_missing_after_a_statement_error_can_be_loaded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn json_and_gzip_and_globs() {
     let fixture = Fixture::start().await;
-    let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    packed.write_all(b"{\"name\":\"a\\nb\",\"id\":1,\"v\":12345678901234567890.5}\n\n{\"id\":2}\n").expect("in memory");
-    let packed = packed.finish().expect("in memory");
-    std::fs::write(fixture.directory.path().join("a.jsonl.gz"), packed).expect("the file is written");
+    let mut compressed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    compressed
+        .write_all(b"{\"name\":\"a\\nb\",\"id\":1,\"v\":12345678901234567890.5}\n\n{\"id\":2}\n")
+        .expect("in memory");
+    let compressed = compressed.finish().expect("in memory");
+    std::fs::write(fixture.directory.path().join("a.jsonl.gz"), compressed).expect("the file is written");
     fixture.write("b.jsonl", "{\"id\":3,\"name\":\"c\",\"v\":null}\nnonsense\n");
     let glob = fixture.directory.path().join("*.jsonl*").to_string_lossy().into_owned();
     assert!(fixture.load(&["--max-errors", "1", &glob]).await);
@@ -203,8 +205,8 @@ async fn a_connection_that_breaks_is_reported_as_unknown() {
     let outcome = running.await.expect("the loader does not panic");
     assert!(matches!(outcome.failure, Some(LoadError::Unknown(_))), "{:?}", outcome.failure);
     let part = |first, last, fate| LineRange { first, last, outcome: fate };
-    assert_eq!(outcome.parts, [part(1, 10, RowsOutcome::Done), part(11, 20, RowsOutcome::Unknown)]);
-    assert_eq!(outcome.resume, Some(21));
+    assert_eq!(outcome.ranges, [part(1, 10, RowsOutcome::Done), part(11, 20, RowsOutcome::Unknown)]);
+    assert_eq!(outcome.resume_line, Some(21));
     assert_eq!(counters.loaded.load(Ordering::Acquire), 10);
     assert_eq!(fixture.ids().await.len(), 10);
 }

@@ -35,7 +35,7 @@ pub struct Text {
 /// first bytes identify another.
 pub fn open(path: &Path, encoding: Option<&'static Encoding>, count: Arc<AtomicU64>) -> io::Result<Text> {
     let file: Input = if path.as_os_str() == "-" { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let (head, file) = peek(Counted { inner: file, count })?;
+    let (head, file) = peek(CountingReader { inner: file, count })?;
     if head.starts_with(b"PK\x03\x04") {
         let reason = "this is a zip archive or an Excel workbook; save the table as CSV, or unpack the file";
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
@@ -64,7 +64,7 @@ fn read(bytes: Input, encoding: Option<&'static Encoding>) -> io::Result<Text> {
         head.drain(..3);
     }
     if ends_lines_with_cr(&head) {
-        text = Box::new(CarriageReturns { inner: text, after_cr: false });
+        text = Box::new(LineEndingNormalizer { inner: text, after_cr: false });
         head.iter_mut().filter(|b| **b == b'\r').for_each(|b| *b = b'\n');
     }
     Ok(Text { input: BufReader::with_capacity(BUFFER_BYTES, text), head })
@@ -79,25 +79,25 @@ fn peek(mut input: impl Read + Send + 'static) -> io::Result<(Vec<u8>, Input)> {
 
 /// Returns true for classic Mac line endings: there are unquoted carriage returns, but no unquoted line feeds.
 fn ends_lines_with_cr(head: &[u8]) -> bool {
-    let (mut quoted, mut found) = (false, false);
+    let (mut quoted, mut has_cr) = (false, false);
     for byte in head {
         match byte {
             b'"' => quoted = !quoted,
             b'\n' if !quoted => return false,
-            b'\r' if !quoted => found = true,
+            b'\r' if !quoted => has_cr = true,
             _ => {}
         }
     }
-    found
+    has_cr
 }
 
 /// Counts the bytes that are read through it.
-struct Counted<R> {
+struct CountingReader<R> {
     inner: R,
     count: Arc<AtomicU64>,
 }
 
-impl<R: Read> Read for Counted<R> {
+impl<R: Read> Read for CountingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let n = self.inner.read(buffer)?;
         self.count.fetch_add(n as u64, Ordering::Relaxed);
@@ -106,27 +106,27 @@ impl<R: Read> Read for Counted<R> {
 }
 
 /// Converts CR and CRLF to LF.
-struct CarriageReturns<R> {
+struct LineEndingNormalizer<R> {
     inner: R,
     after_cr: bool,
 }
 
-impl<R: Read> Read for CarriageReturns<R> {
+impl<R: Read> Read for LineEndingNormalizer<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let read = self.inner.read(buffer)?;
-            let mut kept = 0;
-            for at in 0..read {
-                let byte = buffer[at];
+            let mut written = 0;
+            for index in 0..read {
+                let byte = buffer[index];
                 if !(byte == b'\n' && self.after_cr) {
-                    buffer[kept] = if byte == b'\r' { b'\n' } else { byte };
-                    kept += 1;
+                    buffer[written] = if byte == b'\r' { b'\n' } else { byte };
+                    written += 1;
                 }
                 self.after_cr = byte == b'\r';
             }
             // Returning 0 would signal the end of the input, so read again if all bytes were dropped.
-            if kept > 0 || read == 0 {
-                return Ok(kept);
+            if written > 0 || read == 0 {
+                return Ok(written);
             }
         }
     }
@@ -149,10 +149,10 @@ mod tests {
         // Longer than the head and all buffers, with characters of one to four bytes.
         let clean = "id,name\n1,Zoë €😀\n".repeat(30_000);
         let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-        for order in [u16::to_le_bytes, u16::to_be_bytes] {
-            assert!(text(&utf16(&clean, order)) == clean, "without a byte order mark");
-            assert!(text(&utf16(&format!("\u{feff}{clean}"), order)) == clean, "with a byte order mark");
-            assert!(text(&utf16(&clean.replace('\n', "\r"), order)) == clean, "old Mac");
+        for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+            assert!(text(&utf16(&clean, to_bytes)) == clean, "without a byte order mark");
+            assert!(text(&utf16(&format!("\u{feff}{clean}"), to_bytes)) == clean, "with a byte order mark");
+            assert!(text(&utf16(&clean.replace('\n', "\r"), to_bytes)) == clean, "old Mac");
         }
         assert!(text(clean.as_bytes()) == clean);
         assert!(text(format!("\u{feff}{clean}").as_bytes()) == clean);

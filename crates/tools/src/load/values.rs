@@ -3,7 +3,7 @@
 //! Invariant: without a flag, a value is changed only if the server would reject it.
 
 use super::encoding;
-use super::numbers::{self, NumberFormat, Reading};
+use super::numbers::{self, NumberConversion, NumberFormat};
 
 /// Common placeholders for a missing value. None is a valid number, boolean, date, time, UUID, address or array.
 const PLACEHOLDERS: [&str; 11] = ["", "-", "?", ".", "\\N", "NA", "N/A", "#N/A", "NULL", "None", "nil"];
@@ -94,9 +94,9 @@ impl ValueRules {
             _ if text == self.null && is_placeholder(text) => Ok(Some(Replacement::Null)),
             Kind::Json | Kind::Typed => Ok(None),
             Kind::Integer | Kind::Decimal => match self.numbers.read(text, kind == Kind::Integer) {
-                Reading::Unchanged => Ok(None),
-                Reading::Converted(number) => Ok(Some(Replacement::Number(number))),
-                Reading::Invalid => {
+                NumberConversion::Unchanged => Ok(None),
+                NumberConversion::Converted(number) => Ok(Some(Replacement::Number(number))),
+                NumberConversion::Invalid => {
                     Err(BadRow { sqlstate: "22P02", reason: format!("{INVALID_SYNTAX}{data_type}: \"{text}\"") })
                 }
             },

@@ -9,7 +9,7 @@ use atoll_cli::client::Event;
 use atoll_server::text_file;
 
 /// Number of bytes read from the file at a time.
-const CHUNK: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// A parsed `\copy` command: the COPY statement to send, and the file.
 #[derive(Debug, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl Shell {
                     Err(error) => self.client.copy_fail(&format!("{}: {error}", command.path)).await?,
                 },
                 Event::CopyData(data) => file.write_all(&data)?,
-                Event::Complete(tag) if self.tags => writeln!(self.out, "{tag}")?,
+                Event::Complete(tag) if self.prints_tags => writeln!(self.out, "{tag}")?,
                 Event::Error(error) => {
                     ok = false;
                     self.print_message(error.render(&command.sql).trim_end());
@@ -94,11 +94,11 @@ impl Shell {
     }
 
     async fn send_file(&mut self, file: &mut File) -> Result<io::Result<()>, ShellError> {
-        let mut input = match text_file::reader(io::BufReader::with_capacity(CHUNK, file)) {
+        let mut input = match text_file::reader(io::BufReader::with_capacity(CHUNK_BYTES, file)) {
             Ok(input) => input,
             Err(error) => return Ok(Err(error)),
         };
-        let mut chunk = vec![0; CHUNK];
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
             match input.read(&mut chunk) {
                 Ok(0) => return Ok(Ok(())),

@@ -40,21 +40,22 @@ struct CompletionHelper {
 impl Completer for CompletionHelper {
     type Candidate = Pair;
 
-    fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
+    fn complete(&self, line: &str, cursor: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
         if self.in_copy_data {
             let tab = String::from("\t");
-            return Ok((at, vec![Pair { display: tab.clone(), replacement: tab }]));
+            return Ok((cursor, vec![Pair { display: tab.clone(), replacement: tab }]));
         }
         let is_part = |c: char| c.is_alphanumeric() || c == '_' || c == '\\';
-        let start = line[..at].char_indices().rev().find(|(_, c)| !is_part(*c)).map_or(0, |(i, c)| i + c.len_utf8());
-        let typed = &line[start..at];
+        let start =
+            line[..cursor].char_indices().rev().find(|(_, c)| !is_part(*c)).map_or(0, |(i, c)| i + c.len_utf8());
+        let typed = &line[start..cursor];
         if typed.is_empty() {
-            return Ok((at, Vec::new()));
+            return Ok((cursor, Vec::new()));
         }
         let lower = typed.to_lowercase();
         let upper = typed.chars().all(|c| !c.is_lowercase());
         let keywords = KEYWORDS.split_ascii_whitespace().map(|k| if upper { k.to_owned() } else { k.to_lowercase() });
-        let mut found: Vec<String> = self
+        let mut candidates: Vec<String> = self
             .names
             .iter()
             .cloned()
@@ -62,9 +63,9 @@ impl Completer for CompletionHelper {
             .chain(META.split(' ').map(str::to_owned))
             .filter(|word| word.to_lowercase().starts_with(&lower))
             .collect();
-        found.sort();
-        found.dedup();
-        Ok((start, found.into_iter().map(|w| Pair { display: w.clone(), replacement: w }).collect()))
+        candidates.sort();
+        candidates.dedup();
+        Ok((start, candidates.into_iter().map(|w| Pair { display: w.clone(), replacement: w }).collect()))
     }
 }
 
@@ -102,14 +103,14 @@ pub async fn interact(shell: &mut Shell, quiet: bool) -> Result<ShellExit, Shell
     let mut splitter = Splitter::default();
     let mut typed = String::new();
     loop {
-        if shell.schema_changed && shell.client.transaction() == 'I' {
+        if shell.schema_changed && shell.client.transaction_status() == 'I' {
             shell.schema_changed = false;
             let names = names(shell).await?;
             if let Some(helper) = editor.helper_mut() {
                 helper.names = names;
             }
         }
-        let transaction = match shell.client.transaction() {
+        let transaction = match shell.client.transaction_status() {
             'T' => "*",
             'E' => "!",
             _ => "",
@@ -135,7 +136,7 @@ pub async fn interact(shell: &mut Shell, quiet: bool) -> Result<ShellExit, Shell
         for piece in pieces {
             match piece {
                 Piece::Statement(sql, _) => {
-                    let mut rows = TypedRows { editor: &mut editor, line: Vec::new(), at: 0 };
+                    let mut rows = TypedRows { editor: &mut editor, line: Vec::new(), offset: 0 };
                     shell.execute(&sql, &mut rows).await?;
                 }
                 Piece::Meta(command, _) => {
@@ -160,13 +161,13 @@ pub async fn interact(shell: &mut Shell, quiet: bool) -> Result<ShellExit, Shell
 
 /// Returns the path of the history file: `ATOLL_HISTORY`, or the XDG state directory.
 fn history_file() -> Option<PathBuf> {
-    let under = |variable: &str, rest: &str| {
+    let env_path = |variable: &str, rest: &str| {
         std::env::var_os(variable).filter(|v| !v.is_empty()).map(|v| PathBuf::from(v).join(rest))
     };
-    under("ATOLL_HISTORY", "")
+    env_path("ATOLL_HISTORY", "")
         .map(|p| p.components().collect())
-        .or_else(|| under("XDG_STATE_HOME", "atoll/history"))
-        .or_else(|| under("HOME", ".local/state/atoll/history"))
+        .or_else(|| env_path("XDG_STATE_HOME", "atoll/history"))
+        .or_else(|| env_path("HOME", ".local/state/atoll/history"))
 }
 
 /// Fetches the table and column names for completion. A server error only disables their completion.
@@ -189,7 +190,7 @@ async fn names(shell: &mut Shell) -> Result<Vec<String>, ShellError> {
 struct TypedRows<'a> {
     editor: &'a mut Editor<CompletionHelper, FileHistory>,
     line: Vec<u8>,
-    at: usize,
+    offset: usize,
 }
 
 impl io::Read for TypedRows<'_> {
@@ -204,27 +205,27 @@ impl io::Read for TypedRows<'_> {
 
 impl BufRead for TypedRows<'_> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        if self.at == self.line.len() {
-            self.at = 0;
+        if self.offset == self.line.len() {
+            self.offset = 0;
             let editor = &mut *self.editor;
-            let rows = |editor: &mut Editor<CompletionHelper, FileHistory>, on| {
+            let set_copy_mode = |editor: &mut Editor<CompletionHelper, FileHistory>, enabled| {
                 if let Some(helper) = editor.helper_mut() {
-                    helper.in_copy_data = on;
+                    helper.in_copy_data = enabled;
                 }
             };
-            rows(editor, true);
+            set_copy_mode(editor, true);
             let line = tokio::task::block_in_place(|| editor.readline(">> "));
-            rows(editor, false);
+            set_copy_mode(editor, false);
             self.line = match line {
                 Ok(line) => format!("{line}\n").into_bytes(),
                 Err(ReadlineError::Eof | ReadlineError::Interrupted) => Vec::new(),
                 Err(error) => return Err(io::Error::other(error)),
             };
         }
-        Ok(&self.line[self.at..])
+        Ok(&self.line[self.offset..])
     }
 
     fn consume(&mut self, n: usize) {
-        self.at += n;
+        self.offset += n;
     }
 }

@@ -129,12 +129,12 @@ pub async fn run(args: SqlArgs) -> ExitCode {
         Style { format: args.format, expanded: args.expanded, tuples_only: args.tuples_only, null: args.null.clone() };
     let interactive = args.command.is_empty() && args.file.is_empty() && io::stdin().is_terminal();
     let mut shell = Shell::new(target, client, style, args.timing);
-    shell.tags = !args.quiet && args.format != Format::Json && args.format != Format::Csv;
+    shell.prints_tags = !args.quiet && args.format != Format::Json && args.format != Format::Csv;
     shell.keep_going = args.keep_going;
-    let ended =
+    let result =
         if interactive { editor::interact(&mut shell, args.quiet).await } else { batch(&mut shell, &args).await };
     let flushed = shell.out.flush();
-    match ended {
+    match result {
         Ok(end) if flushed.is_ok() => end.into(),
         Ok(_) => ShellExit::Failed.into(),
         // The reader has closed the pipe, which is not an error.
@@ -198,11 +198,11 @@ async fn script(shell: &mut Shell, input: impl BufRead) -> Result<bool, ShellErr
     let mut lines_read = 0;
     loop {
         bytes.clear();
-        let ended = input.read_until(b'\n', &mut bytes).map_err(|error| shell.input_error(&error))? == 0;
+        let is_eof = input.read_until(b'\n', &mut bytes).map_err(|error| shell.input_error(&error))? == 0;
         lines_read += 1;
         let line = str::from_utf8(&bytes)
             .map_err(|_| shell.input_error(&text_file::invalid_utf8(lines_read + shell.copy_lines)))?;
-        let pieces = if ended {
+        let pieces = if is_eof {
             splitter.finish().into_iter().collect()
         } else {
             splitter.push(line.trim_end_matches(['\n', '\r']))
@@ -226,7 +226,7 @@ async fn script(shell: &mut Shell, input: impl BufRead) -> Result<bool, ShellErr
                 return Ok(false);
             }
         }
-        if ended {
+        if is_eof {
             return Ok(all_ok);
         }
     }

@@ -21,7 +21,7 @@ pub struct Shell {
     /// True if statements are timed.
     pub timing: bool,
     /// True if command tags are printed.
-    pub tags: bool,
+    pub prints_tags: bool,
     /// True if a script continues after an error.
     pub keep_going: bool,
     /// The name of the running script, for error messages.
@@ -45,7 +45,7 @@ impl Shell {
             style,
             out: BufWriter::new(io::stdout()),
             timing,
-            tags: true,
+            prints_tags: true,
             keep_going: false,
             script: None,
             line: 0,
@@ -58,11 +58,11 @@ impl Shell {
     /// Runs statements. Returns false if one failed. `copy` supplies the rows of a `COPY ... FROM STDIN`, up to `\.` or
     /// its end.
     pub async fn execute(&mut self, sql: &str, copy: &mut dyn BufRead) -> Result<bool, ShellError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         self.client.send(sql).await?;
         let ok = self.print_responses(sql, copy).await?;
         if self.timing {
-            writeln!(self.out, "Time: {:.3} ms", began.elapsed().as_secs_f64() * 1e3)?;
+            writeln!(self.out, "Time: {:.3} ms", started_at.elapsed().as_secs_f64() * 1e3)?;
         }
         self.out.flush()?;
         Ok(ok)
@@ -86,11 +86,13 @@ impl Shell {
                         Some(printer) => {
                             printer.end(&mut self.out)?;
                             // With RETURNING, print the tag after the rows.
-                            if self.tags && !["SELECT", "SHOW", "EXPLAIN", "FETCH"].iter().any(|t| tag.starts_with(t)) {
+                            if self.prints_tags
+                                && !["SELECT", "SHOW", "EXPLAIN", "FETCH"].iter().any(|t| tag.starts_with(t))
+                            {
                                 writeln!(self.out, "{tag}")?;
                             }
                         }
-                        None if self.tags => writeln!(self.out, "{tag}")?,
+                        None if self.prints_tags => writeln!(self.out, "{tag}")?,
                         None => {}
                     }
                 }

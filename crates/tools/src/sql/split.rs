@@ -61,10 +61,10 @@ impl Splitter {
                 }
                 self.first_line = self.line;
             }
-            let taken = self.step(&chars[i..]);
-            let ends = self.mode == Mode::Plain && self.parens == 0 && chars[i] == ';' && taken == 1;
-            self.text.extend(&chars[i..i + taken]);
-            i += taken;
+            let consumed = self.step(&chars[i..]);
+            let ends = self.mode == Mode::Plain && self.parens == 0 && chars[i] == ';' && consumed == 1;
+            self.text.extend(&chars[i..i + consumed]);
+            i += consumed;
             if ends {
                 pieces.push(Piece::Statement(std::mem::take(&mut self.text), self.first_line));
             }
@@ -73,8 +73,8 @@ impl Splitter {
     }
 
     /// Advances the lexer state over the next characters, and returns how many were consumed.
-    fn step(&mut self, ahead: &[char]) -> usize {
-        let (c, next) = (ahead[0], ahead.get(1).copied());
+    fn step(&mut self, remaining: &[char]) -> usize {
+        let (c, next) = (remaining[0], remaining.get(1).copied());
         match &mut self.mode {
             Mode::Plain => match (c, next) {
                 ('\'', _) => {
@@ -89,7 +89,7 @@ impl Splitter {
                     return 2;
                 }
                 ('$', _) if !self.text.ends_with(|c: char| c.is_alphanumeric() || c == '_' || c == '$') => {
-                    if let Some(tag) = dollar_tag(ahead) {
+                    if let Some(tag) = dollar_tag(remaining) {
                         let length = tag.chars().count();
                         self.mode = Mode::Dollar(tag);
                         return length;
@@ -104,10 +104,10 @@ impl Splitter {
             }
             Mode::Quote { .. } if c == '\'' => self.mode = Mode::Plain,
             Mode::Ident if c == '"' => self.mode = Mode::Plain,
-            Mode::Dollar(tag) if tag.chars().zip(ahead).all(|(a, b)| a == *b) => {
+            Mode::Dollar(tag) if tag.chars().zip(remaining).all(|(a, b)| a == *b) => {
                 let length = tag.chars().count();
                 // `zip` stops at the shorter input, so check that the whole tag matched.
-                if ahead.len() >= length {
+                if remaining.len() >= length {
                     self.mode = Mode::Plain;
                     return length;
                 }
@@ -166,11 +166,11 @@ impl Splitter {
     }
 }
 
-fn dollar_tag(ahead: &[char]) -> Option<String> {
-    let end = ahead.iter().skip(1).position(|c| *c == '$')? + 1;
-    let name = &ahead[1..end];
+fn dollar_tag(remaining: &[char]) -> Option<String> {
+    let end = remaining.iter().skip(1).position(|c| *c == '$')? + 1;
+    let name = &remaining[1..end];
     let valid = name.iter().all(|c| c.is_alphanumeric() || *c == '_') && !name.first().is_some_and(|c| c.is_numeric());
-    valid.then(|| ahead[..=end].iter().collect())
+    valid.then(|| remaining[..=end].iter().collect())
 }
 
 #[cfg(test)]

@@ -150,7 +150,7 @@ impl S3 {
                 let _ = self.delete_once(PROBE_OBJECT).await;
                 Ok(())
             }
-            listed => listed.map(drop),
+            result => result.map(drop),
         }
     }
 }
@@ -217,8 +217,8 @@ impl ObjectStore for S3 {
                 let mut entries = vec![];
                 for object in page.result.objects {
                     if let Some(name) = transport::listed_key(&object.location).strip_prefix(&this.options.prefix) {
-                        let written = object.last_modified.timestamp_micros();
-                        entries.push(Ok::<_, Error>(ObjectEntry { name: name.to_owned(), written }));
+                        let written_at = object.last_modified.timestamp_micros();
+                        entries.push(Ok::<_, Error>(ObjectEntry { name: name.to_owned(), written_at }));
                     }
                 }
                 let token = page.page_token.filter(|token| !token.is_empty());

@@ -54,7 +54,7 @@ impl Options {
             }
         }
 
-        let url = http_url(option("url").unwrap_or_default()).map_err(|reason| invalid("url", &reason))?;
+        let url = parse_http_url(option("url").unwrap_or_default()).map_err(|reason| invalid("url", &reason))?;
         let has_path = !url.path().trim_end_matches('/').is_empty();
         let is_virtual_host = match option("url_style") {
             None => url.domain().is_some_and(|host| host.contains(".s3.") || host.contains(".s3-")),
@@ -79,14 +79,14 @@ impl Options {
             url.path().trim_end_matches('/'),
             utf8_percent_encode(&prefix, KEY_ESCAPES)
         ));
-        let mut objects_url = without_extras(&objects);
+        let mut objects_url = base_url(&objects);
         // Remove only the separator. Any other slash is part of the keys.
         objects_url.pop();
 
         let credentials = match option("metadata_endpoint") {
             Some(endpoint) => {
-                let endpoint = http_url(endpoint).map_err(|reason| invalid("metadata_endpoint", &reason))?;
-                Credentials::Instance { metadata_endpoint: without_extras(&endpoint).trim_end_matches('/').to_owned() }
+                let endpoint = parse_http_url(endpoint).map_err(|reason| invalid("metadata_endpoint", &reason))?;
+                Credentials::Instance { metadata_endpoint: base_url(&endpoint).trim_end_matches('/').to_owned() }
             }
             None => Credentials::Keys {
                 access_key: option("access_key").unwrap_or_default().to_owned(),
@@ -95,11 +95,11 @@ impl Options {
             },
         };
         let timeout = match option("timeout") {
-            Some(text) => seconds(text).ok_or_else(|| invalid("timeout", "it must be between 1s and 3600s"))?,
+            Some(text) => parse_seconds(text).ok_or_else(|| invalid("timeout", "it must be between 1s and 3600s"))?,
             None => DEFAULT_TIMEOUT,
         };
         Ok(Options {
-            bucket_url: without_extras(&url).trim_end_matches('/').to_owned(),
+            bucket_url: base_url(&url).trim_end_matches('/').to_owned(),
             objects_url,
             prefix,
             region: option("region").unwrap_or(DEFAULT_REGION).to_owned(),
@@ -114,21 +114,21 @@ impl Options {
     }
 }
 
-fn http_url(text: &str) -> std::result::Result<Url, String> {
+fn parse_http_url(text: &str) -> std::result::Result<Url, String> {
     let url = Url::parse(text).map_err(|e| e.to_string())?;
     if !matches!(url.scheme(), "http" | "https") {
         return Err("it must start with http:// or https://".to_owned());
     }
-    without_extras(&url).parse::<Uri>().map_err(|e| e.to_string())?;
+    base_url(&url).parse::<Uri>().map_err(|e| e.to_string())?;
     Ok(url)
 }
 
 /// Returns the URL without its user, password, query and fragment.
-fn without_extras(url: &Url) -> String {
+fn base_url(url: &Url) -> String {
     format!("{}://{}", url.scheme(), &url[Position::BeforeHost..Position::AfterPath])
 }
 
-fn seconds(text: &str) -> Option<Duration> {
+fn parse_seconds(text: &str) -> Option<Duration> {
     let seconds: u64 = text.strip_suffix('s')?.trim().parse().ok()?;
     (1..=MAX_TIMEOUT_SECONDS).contains(&seconds).then_some(Duration::from_secs(seconds))
 }
@@ -139,9 +139,10 @@ mod tests {
     use atoll_model::{SiteEngine, SiteId};
 
     /// Parses options. Nothing is sent to the URLs in them.
-    fn parse(given: &[(&str, &str)]) -> Result<Options> {
+    fn parse(overrides: &[(&str, &str)]) -> Result<Options> {
         let defaults = [("url", "https://store.test/films"), ("access_key", "a"), ("secret_key", "s"), ("prefix", "p")];
-        let options = defaults.iter().chain(given).map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let options =
+            defaults.iter().chain(overrides).map(|&(name, value)| (name.to_owned(), value.to_owned())).collect();
         Options::parse(&Site { id: SiteId(7), name: "media".into(), engine: SiteEngine::S3, options })
     }
 

@@ -58,7 +58,7 @@ impl Transport {
         let (mut chunks, mut bytes) = (body.bytes_stream(), BytesMut::new());
         while let Some(chunk) = timeout(self.timeout, chunks.try_next()).await.map_err(|_| timed_out())?? {
             if bytes.len() + chunk.len() > MAX_RESPONSE_BYTES {
-                return Err(unusable("the response is too large"));
+                return Err(invalid_response("the response is too large"));
             }
             bytes.extend_from_slice(&chunk);
         }
@@ -88,7 +88,7 @@ impl HttpService for Transport {
         let response = timeout(limit, self.client.execute(request)).await.map_err(|_| timed_out())??;
         let status = response.status();
         if let Some(range) = range.filter(|_| status.is_success()) {
-            return partial_content(response, &range);
+            return ensure_partial_content(response, &range);
         }
         let (head, body) = response.into_parts();
         let mut text = self.read_text(body).await?;
@@ -101,7 +101,7 @@ impl HttpService for Transport {
         if is_listing {
             // The library would accept any XML document as an empty listing.
             if !text.contains("ListBucketResult") {
-                return Err(unusable("the URL does not name a bucket"));
+                return Err(invalid_response("the URL does not name a bucket"));
             }
             text = escape_keys(&text);
         }
@@ -112,15 +112,17 @@ impl HttpService for Transport {
 /// Ensures that a successful response to a range request has status 206, which the library requires. HTTP lets a server
 /// send the whole object with status 200 instead. Such a response is accepted only if the range covers the whole
 /// object.
-fn partial_content(mut response: HttpResponse, range: &HeaderValue) -> Result<HttpResponse, HttpError> {
+fn ensure_partial_content(mut response: HttpResponse, range: &HeaderValue) -> Result<HttpResponse, HttpError> {
     if response.status() == StatusCode::PARTIAL_CONTENT {
         return Ok(response);
     }
     let length = response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-    let last = length.and_then(|length| length.checked_sub(1)).filter(|last| *range == format!("bytes=0-{last}"));
-    let whole = last.and_then(|last| HeaderValue::from_str(&format!("bytes 0-{last}/{}", last + 1)).ok());
-    let whole = whole.ok_or_else(|| unusable("the response is not the requested range"))?;
-    response.headers_mut().insert(CONTENT_RANGE, whole);
+    let last_byte =
+        length.and_then(|length| length.checked_sub(1)).filter(|last_byte| *range == format!("bytes=0-{last_byte}"));
+    let content_range =
+        last_byte.and_then(|last_byte| HeaderValue::from_str(&format!("bytes 0-{last_byte}/{}", last_byte + 1)).ok());
+    let content_range = content_range.ok_or_else(|| invalid_response("the response is not the requested range"))?;
+    response.headers_mut().insert(CONTENT_RANGE, content_range);
     *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     Ok(response)
 }
@@ -148,6 +150,6 @@ fn timed_out() -> HttpError {
     HttpError::new(HttpErrorKind::Timeout, S3Failure::timeout())
 }
 
-fn unusable(reason: &str) -> HttpError {
+fn invalid_response(reason: &str) -> HttpError {
     HttpError::new(HttpErrorKind::Decode, S3Failure::Transport(reason.to_owned()))
 }

@@ -17,15 +17,15 @@ use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
 /// The key of [`LeaderlessReplica::stale_mark`] in the node metadata.
-const STALE_MARK: &[u8] = b"leaderless-stale-mark";
+const STALE_MARK_KEY: &[u8] = b"leaderless-stale-mark";
 
 /// Returns the stored stale mark: the timestamp at which the leaderless replicas were last marked stale, or 0 if they
 /// never were.
 pub(super) fn stored_stale_mark(store: &Store, meta: &Space) -> Result<u64> {
     let txn = store.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
-    let Some(stored) = txn.get(meta, STALE_MARK)? else { return Ok(0) };
-    let damaged = |_| Error::new(ErrorKind::DataCorrupted, "stale mark of leaderless replicas is corrupted");
-    <[u8; 8]>::try_from(stored.payload()).map(u64::from_be_bytes).map_err(damaged)
+    let Some(stored) = txn.get(meta, STALE_MARK_KEY)? else { return Ok(0) };
+    let corrupted = |_| Error::new(ErrorKind::DataCorrupted, "stale mark of leaderless replicas is corrupted");
+    <[u8; 8]>::try_from(stored.payload()).map(u64::from_be_bytes).map_err(corrupted)
 }
 
 impl EmbeddedEngine {
@@ -38,114 +38,116 @@ impl EmbeddedEngine {
     /// # Errors
     /// Any error from writing to the store.
     pub async fn mark_leaderless_replicas_stale(&self) -> Result<()> {
-        let mark = self.store.timestamp().max(self.stale_mark.load(Ordering::Acquire)) + 1;
+        let stale_mark = self.store.timestamp().max(self.stale_mark.load(Ordering::Acquire)) + 1;
         let txn = self.store.begin(TxnOptions::default());
         txn.use_reserve();
-        txn.put(&self.meta, STALE_MARK, &mark.to_be_bytes())?;
+        txn.put(&self.meta, STALE_MARK_KEY, &stale_mark.to_be_bytes())?;
         txn.commit().await?;
-        self.stale_mark.store(mark, Ordering::Release);
+        self.stale_mark.store(stale_mark, Ordering::Release);
         Ok(())
     }
 
     /// Returns the replica if it is leaderless and might be stale. The check happens here because transactions on other
     /// nodes cannot detect staleness in time.
-    pub(super) fn possibly_stale_replica(&self, at: &Replica) -> Result<Option<LeaderlessReplica>> {
-        let may_be_stale = at.table.leaderless().is_some() && self.stale_mark.load(Ordering::Acquire) != 0;
-        may_be_stale.then(|| self.leaderless_replica(at)).transpose()
+    pub(super) fn possibly_stale_replica(&self, replica: &Replica) -> Result<Option<LeaderlessReplica>> {
+        let may_be_stale = replica.table.leaderless().is_some() && self.stale_mark.load(Ordering::Acquire) != 0;
+        may_be_stale.then(|| self.leaderless_replica(replica)).transpose()
     }
 
-    pub(super) fn leaderless_replica(&self, at: &Replica) -> Result<LeaderlessReplica> {
-        let (space, codec) = (self.space(at.site)?, self.codec(&at.table)?);
+    pub(super) fn leaderless_replica(&self, replica: &Replica) -> Result<LeaderlessReplica> {
+        let (space, codec) = (self.space(replica.site)?, self.codec(&replica.table)?);
         let (store, stale_mark) = (self.store.clone(), self.stale_mark.load(Ordering::Acquire));
-        Ok(LeaderlessReplica { store, space, codec, site: at.site, fragment: at.fragment.0, stale_mark })
+        Ok(LeaderlessReplica { store, space, codec, site: replica.site, fragment: replica.fragment.0, stale_mark })
     }
 }
 
 #[dyn_async]
 impl LeaderlessStore for EmbeddedEngine {
-    fn unchanged_since(&self, at: &Replica) -> Result<u64> {
-        Ok(self.store.fragment_version(&*self.space(at.site)?, at.fragment.0))
+    fn unchanged_since(&self, replica: &Replica) -> Result<u64> {
+        Ok(self.store.fragment_version(&*self.space(replica.site)?, replica.fragment.0))
     }
 
-    fn progress(&self, at: &Replica) -> Result<(ReplicaProgress, u64)> {
-        self.leaderless_replica(at)?.replica_state()
+    fn progress(&self, replica: &Replica) -> Result<(ReplicaProgress, u64)> {
+        self.leaderless_replica(replica)?.replica_state()
     }
 
-    fn has_lost(&self, at: &Replica, peer_clock: &Clock) -> Result<bool> {
-        self.leaderless_replica(at)?.has_lost_commits(peer_clock)
+    fn has_lost(&self, replica: &Replica, peer_clock: &Clock) -> Result<bool> {
+        self.leaderless_replica(replica)?.has_lost_commits(peer_clock)
     }
 
-    fn send(&self, at: &Replica, request: &TransferRequest) -> Result<Option<(TransferHeader, TransferChunks)>> {
+    fn send(&self, replica: &Replica, request: &TransferRequest) -> Result<Option<(TransferHeader, TransferChunks)>> {
         Ok(self
-            .leaderless_replica(at)?
+            .leaderless_replica(replica)?
             .send(request)?
-            .map(|(head, transfer)| (head, Box::new(transfer) as TransferChunks)))
+            .map(|(header, transfer)| (header, Box::new(transfer) as TransferChunks)))
     }
 
     async fn merge(
         &self,
-        at: &Replica,
+        replica: &Replica,
         request: &TransferRequest,
-        head: &TransferHeader,
-        piece: TransferChunk,
+        header: &TransferHeader,
+        chunk: TransferChunk,
     ) -> Result<()> {
-        self.leaderless_replica(at)?.merge(request, head, piece).await
+        self.leaderless_replica(replica)?.merge(request, header, chunk).await
     }
 
-    async fn collect_garbage(&self, at: &Replica, forget: &GcBounds) -> Result<bool> {
-        self.leaderless_replica(at)?.collect_garbage(forget).await
+    async fn collect_garbage(&self, replica: &Replica, gc_bounds: &GcBounds) -> Result<bool> {
+        self.leaderless_replica(replica)?.collect_garbage(gc_bounds).await
     }
 
-    async fn mark_void(&self, at: &Replica) -> Result<()> {
-        self.leaderless_replica(at)?.mark_void().await
+    async fn mark_invalid(&self, replica: &Replica) -> Result<()> {
+        self.leaderless_replica(replica)?.mark_invalid().await
     }
 
-    async fn clear(&self, at: &Replica, source: &Clock) -> Result<()> {
-        self.leaderless_replica(at)?.clear(source).await
+    async fn clear(&self, replica: &Replica, source: &Clock) -> Result<()> {
+        self.leaderless_replica(replica)?.clear(source).await
     }
 
-    async fn discard(&self, at: &Replica) -> Result<()> {
-        self.leaderless_replica(at)?.discard().await
+    async fn discard(&self, replica: &Replica) -> Result<()> {
+        self.leaderless_replica(replica)?.discard().await
     }
 
-    async fn register_base_rows(&self, at: &Replica) -> Result<bool> {
-        self.leaderless_replica(at)?.register_base_rows().await
+    async fn register_base_rows(&self, replica: &Replica) -> Result<bool> {
+        self.leaderless_replica(replica)?.register_base_rows().await
     }
 
-    fn can_resume(&self, at: &Replica, source: &ReplicaProgress) -> Result<bool> {
-        self.leaderless_replica(at)?.can_resume(source)
+    fn can_resume(&self, replica: &Replica, source: &ReplicaProgress) -> Result<bool> {
+        self.leaderless_replica(replica)?.can_resume(source)
     }
 
-    async fn mark_valid(&self, at: &Replica) -> Result<()> {
-        self.leaderless_replica(at)?.mark_trusted().await
+    async fn mark_valid(&self, replica: &Replica) -> Result<()> {
+        self.leaderless_replica(replica)?.mark_trusted().await
     }
 
-    fn send_stale(&self, at: &Replica) -> Result<(TransferHeader, TransferChunks)> {
-        self.leaderless_replica(at)?.send_stale().map(|(head, transfer)| (head, Box::new(transfer) as TransferChunks))
+    fn send_stale(&self, replica: &Replica) -> Result<(TransferHeader, TransferChunks)> {
+        self.leaderless_replica(replica)?
+            .send_stale()
+            .map(|(header, transfer)| (header, Box::new(transfer) as TransferChunks))
     }
 
-    async fn accept_loss(&self, at: &Replica) -> Result<()> {
-        self.leaderless_replica(at)?.accept_loss().await
+    async fn accept_loss(&self, replica: &Replica) -> Result<()> {
+        self.leaderless_replica(replica)?.accept_loss().await
     }
 
-    fn requests(&self, at: &Replica, after: &[u8]) -> Result<Vec<RequestRecord>> {
-        self.leaderless_replica(at)?.requests(after)
+    fn requests(&self, replica: &Replica, after: &[u8]) -> Result<Vec<RequestRecord>> {
+        self.leaderless_replica(replica)?.read_request_records(after)
     }
 
-    async fn inherit_requests(&self, at: &Replica, records: &[RequestRecord]) -> Result<()> {
-        self.leaderless_replica(at)?.inherit_requests(records).await
+    async fn import_requests(&self, replica: &Replica, records: &[RequestRecord]) -> Result<()> {
+        self.leaderless_replica(replica)?.inherit_requests(records).await
     }
 
-    fn tombstones(&self, at: &Replica) -> Result<u64> {
-        self.leaderless_replica(at)?.count_tombstones()
+    fn tombstones(&self, replica: &Replica) -> Result<u64> {
+        self.leaderless_replica(replica)?.count_tombstones()
     }
 
-    fn losses(&self, at: &Replica) -> Result<LostUpdateIter> {
-        Ok(Box::new(self.leaderless_replica(at)?.lost_updates()))
+    fn losses(&self, replica: &Replica) -> Result<LostUpdateIter> {
+        Ok(Box::new(self.leaderless_replica(replica)?.lost_updates()))
     }
 
     async fn expire(&self, site: SiteId, tables: &[RelationId], shared: &HashMap<FragmentId, u64>) -> Result<()> {
         let (exists, shared) = (|table| tables.contains(&table), |fragment| shared.get(&fragment).copied());
-        LeaderlessReplica::expire(&self.store, &self.space(site)?, &exists, &shared).await
+        LeaderlessReplica::delete_expired_records(&self.store, &self.space(site)?, &exists, &shared).await
     }
 }

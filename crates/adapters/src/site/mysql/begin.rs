@@ -1,7 +1,7 @@
 //! The SQL that begins transactions at a MySQL site.
 
 use super::branch::BranchInner;
-use super::link::TransactionKind;
+use super::site_connection::TransactionKind;
 use atoll_ports::site::Isolation;
 
 /// The largest row lock timeout in seconds, which the server treats as unlimited.
@@ -18,21 +18,21 @@ impl BranchInner {
     /// Returns the lock timeout, rounded up to whole seconds as the server requires.
     pub(super) fn lock_timeout_seconds(&self) -> u64 {
         let timeout = self.options.lock_timeout;
-        let whole = timeout.as_secs() + u64::from(timeout.subsec_nanos() > 0);
+        let seconds = timeout.as_secs() + u64::from(timeout.subsec_nanos() > 0);
         // A timeout of zero means no limit.
-        if timeout.is_zero() { MAX_ROW_LOCK_TIMEOUT_SECONDS } else { whole.clamp(1, MAX_ROW_LOCK_TIMEOUT_SECONDS) }
+        if timeout.is_zero() { MAX_ROW_LOCK_TIMEOUT_SECONDS } else { seconds.clamp(1, MAX_ROW_LOCK_TIMEOUT_SECONDS) }
     }
 
     /// Returns the kind of the branch's main transaction and the SQL that begins it.
     pub(super) fn begin_command(&self) -> (TransactionKind, String) {
         let seconds = self.lock_timeout_seconds();
-        let metadata = seconds.min(MAX_METADATA_LOCK_TIMEOUT_SECONDS);
+        let metadata_seconds = seconds.min(MAX_METADATA_LOCK_TIMEOUT_SECONDS);
         let set_timeouts =
-            format!("SET SESSION innodb_lock_wait_timeout = {seconds}, SESSION lock_wait_timeout = {metadata}");
+            format!("SET SESSION innodb_lock_wait_timeout = {seconds}, SESSION lock_wait_timeout = {metadata_seconds}");
         if self.options.read_only {
             return (TransactionKind::ReadOnly, format!("{set_timeouts}; {BEGIN_SNAPSHOT}"));
         }
-        let xid = self.site.fresh_xid();
+        let xid = self.site.generate_xid();
         let level = match self.options.isolation {
             Isolation::ReadCommitted => "READ COMMITTED",
             Isolation::RepeatableRead | Isolation::Serializable => "REPEATABLE READ",

@@ -16,14 +16,14 @@
 //! scan does not see writes made after it started.
 
 use super::begin::BEGIN_SNAPSHOT;
-use super::define::{self, Leftovers};
+use super::define::{self, PendingIndexDrops};
 use super::layout::{Layout, literal};
-use super::link::{Link, TransactionKind};
 use super::query::Statement;
 use super::read_set::ReadSet;
 use super::site::SharedSite;
+use super::site_connection::{SiteConnection, TransactionKind};
 use super::{adopt, digest, lock, results, scan, write};
-use crate::site::branch::{Phase, State, check_writable, lost_commit};
+use crate::site::branch::{Phase, State, check_writable, commit_outcome_unknown};
 use crate::site::locks::ValueLocks;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Row, Table, Timestamp, Value};
@@ -40,7 +40,7 @@ use std::sync::{Arc, Weak};
 
 /// The MySQL-specific state of a branch's reads.
 #[derive(Default)]
-struct Reads {
+struct ReadState {
     /// True if the transaction has taken its snapshot.
     has_snapshot: bool,
 }
@@ -61,19 +61,19 @@ pub(super) enum ScanMode {
 pub(super) struct BranchInner {
     pub(super) site: Arc<SharedSite>,
     pub(super) options: BranchOptions,
-    state: Mutex<State<Link, Reads>>,
+    state: Mutex<State<SiteConnection, ReadState>>,
     /// Held while a server transaction is started or ended, so that the branch has only one.
     transaction_lock: tokio::sync::Mutex<()>,
     /// The value locks held.
     pub(super) value_locks: ValueLocks,
     /// The rows that the current statement has read, under `ReadCommitted`.
-    pub(super) seen: Mutex<ReadSet>,
+    pub(super) read_set: Mutex<ReadSet>,
     /// Scans that must finish before the next write.
     scans: Mutex<Vec<Weak<scan::Cursor>>>,
     /// Indexes to drop after commit or rollback.
-    pub(super) leftovers: Mutex<Leftovers>,
+    pub(super) pending_index_drops: Mutex<PendingIndexDrops>,
     /// The fragments whose tables the main transaction has used.
-    touched: Mutex<HashSet<FragmentId>>,
+    used_fragments: Mutex<HashSet<FragmentId>>,
 }
 
 /// The owning handle of a branch. Dropping it rolls the transaction back.
@@ -88,10 +88,10 @@ impl MysqlBranch {
             state: Mutex::new(state),
             transaction_lock: tokio::sync::Mutex::default(),
             value_locks: ValueLocks::default(),
-            seen: Mutex::default(),
+            read_set: Mutex::default(),
             scans: Mutex::default(),
-            leftovers: Mutex::default(),
-            touched: Mutex::default(),
+            pending_index_drops: Mutex::default(),
+            used_fragments: Mutex::default(),
         }))
     }
 }
@@ -104,31 +104,31 @@ impl Drop for MysqlBranch {
 
 impl BranchInner {
     /// Returns the transaction in which to read these replicas, and the scan strategy to use.
-    pub(super) async fn reader(&self, layouts: &[&Layout]) -> Result<(Arc<Link>, ScanMode)> {
+    pub(super) async fn transaction_for_read(&self, layouts: &[&Layout]) -> Result<(Arc<SiteConnection>, ScanMode)> {
         let _guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
         let phase = self.state.lock().phase;
         if self.options.isolation != Isolation::ReadCommitted {
-            let link = self.main_transaction().await?;
+            let conn = self.main_transaction().await?;
             self.state.lock().reads.has_snapshot = true;
-            layouts.iter().for_each(|layout| self.touch(layout));
-            let reading = if self.options.read_only { ScanMode::Paged } else { ScanMode::PagedUntilWrite };
-            return Ok((link, reading));
+            layouts.iter().for_each(|layout| self.mark_table_used(layout));
+            let scan_mode = if self.options.read_only { ScanMode::Paged } else { ScanMode::PagedUntilWrite };
+            return Ok((conn, scan_mode));
         }
         if phase == Phase::Writing {
-            let reading = if self.options.read_only { ScanMode::Paged } else { ScanMode::SingleStatement };
-            layouts.iter().for_each(|layout| self.touch(layout));
-            return Ok((self.main_transaction().await?, reading));
+            let scan_mode = if self.options.read_only { ScanMode::Paged } else { ScanMode::SingleStatement };
+            layouts.iter().for_each(|layout| self.mark_table_used(layout));
+            return Ok((self.main_transaction().await?, scan_mode));
         }
         Ok((self.read_transaction().await?, ScanMode::Paged))
     }
 
     /// Returns the transaction in which to lock and write.
-    pub(super) async fn writer(&self) -> Result<Arc<Link>> {
+    pub(super) async fn transaction_for_write(&self) -> Result<Arc<SiteConnection>> {
         let _guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
         self.site.ensure_system_tables().await?;
-        self.state.lock().locked = true;
+        self.state.lock().has_requested_locks = true;
         self.main_transaction().await
     }
 
@@ -136,92 +136,92 @@ impl BranchInner {
         let guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
         let phase = self.state.lock().phase;
-        let link = match self.options.isolation {
+        let conn = match self.options.isolation {
             Isolation::ReadCommitted if phase == Phase::Writing && !self.options.read_only => return Ok(()),
             Isolation::ReadCommitted if phase != Phase::Writing => self.read_transaction().await?,
             _ => self.main_transaction().await?,
         };
         self.state.lock().reads.has_snapshot = true;
         drop(guard);
-        if link.kind == TransactionKind::ReadOnly {
-            return self.record_failure(link.flush().await);
+        if conn.kind == TransactionKind::ReadOnly {
+            return self.record_failure(conn.flush().await);
         }
         // An XA transaction takes its snapshot at its first read.
         self.site.ensure_system_tables().await?;
         let sql = format!("SELECT 1 FROM {} LIMIT 1", self.site.system.locks);
-        self.record_failure(link.query_text(&sql).await).map(|_| ())
+        self.record_failure(conn.query_text(&sql).await).map(|_| ())
     }
 
-    async fn read_transaction(&self) -> Result<Arc<Link>> {
-        let (link, stale) = self.state.lock().take_read_link();
-        let link = match link {
-            Some(link) if !stale => link,
+    async fn read_transaction(&self) -> Result<Arc<SiteConnection>> {
+        let (conn, is_stale) = self.state.lock().take_read_connection();
+        let conn = match conn {
+            Some(conn) if !is_stale => conn,
             // Reuse the connection only if no scan of an earlier statement still needs its snapshot.
-            Some(link) if Arc::strong_count(&link) == 1 => {
-                link.queue(&format!("COMMIT; {BEGIN_SNAPSHOT}"));
-                link
+            Some(conn) if Arc::strong_count(&conn) == 1 => {
+                conn.queue(&format!("COMMIT; {BEGIN_SNAPSHOT}"));
+                conn
             }
-            _ => self.link(TransactionKind::ReadOnly, BEGIN_SNAPSHOT).await?,
+            _ => self.open_transaction(TransactionKind::ReadOnly, BEGIN_SNAPSHOT).await?,
         };
-        self.state.lock().set_read_link(link)
+        self.state.lock().set_read_connection(conn)
     }
 
-    async fn link(&self, kind: TransactionKind, begin: &str) -> Result<Arc<Link>> {
+    async fn open_transaction(&self, kind: TransactionKind, begin: &str) -> Result<Arc<SiteConnection>> {
         let lease = self.site.pool.get().await?;
-        Ok(Arc::new(Link::begin(lease, self.site.name.clone(), self.site.control.clone(), kind, begin)))
+        Ok(Arc::new(SiteConnection::begin(lease, self.site.name.clone(), self.site.control.clone(), kind, begin)))
     }
 
-    async fn main_transaction(&self) -> Result<Arc<Link>> {
-        let begun = self.state.lock().write_link().cloned();
-        let link = match begun {
-            Some(link) => link,
+    async fn main_transaction(&self) -> Result<Arc<SiteConnection>> {
+        let existing = self.state.lock().write_connection().cloned();
+        let conn = match existing {
+            Some(conn) => conn,
             None => {
-                let link = self.begin_main_transaction().await?;
-                self.state.lock().set_write_link(link)?
+                let conn = self.begin_main_transaction().await?;
+                self.state.lock().set_write_connection(conn)?
             }
         };
         let commands = self.state.lock().take_savepoint_commands();
         if let Some(commands) = commands {
-            link.queue(&commands);
+            conn.queue(&commands);
         }
-        Ok(link)
+        Ok(conn)
     }
 
-    async fn begin_main_transaction(&self) -> Result<Arc<Link>> {
-        let (reading, stale) = {
+    async fn begin_main_transaction(&self) -> Result<Arc<SiteConnection>> {
+        let (read_conn, is_stale) = {
             let mut state = self.state.lock();
-            (state.link.take(), state.stale)
+            (state.connection.take(), state.is_read_stale)
         };
-        if let Some(reading) = reading.filter(|_| !stale) {
+        if let Some(read_conn) = read_conn.filter(|_| !is_stale) {
             // Retain the read transaction, whose snapshot shows which row versions the statement has read. If no second
             // connection is free for the main transaction, that snapshot is lost.
             let spare = self.site.pool.try_get().await;
-            self.seen.lock().keep_view(spare.is_some().then(|| reading.clone()));
+            self.read_set.lock().retain_snapshot(spare.is_some().then(|| read_conn.clone()));
             if let Some(lease) = spare {
                 let (kind, begin) = self.begin_command();
                 let control = self.site.control.clone();
-                return Ok(Arc::new(Link::begin(lease, self.site.name.clone(), control, kind, &begin)));
+                return Ok(Arc::new(SiteConnection::begin(lease, self.site.name.clone(), control, kind, &begin)));
             }
         }
         let (kind, begin) = self.begin_command();
-        self.link(kind, &begin).await
+        self.open_transaction(kind, &begin).await
     }
 
     /// Records that the transaction has used the table. Until the transaction ends, its metadata lock blocks DDL on the
     /// table, including DDL for this branch.
-    pub(super) fn touch(&self, layout: &Layout) {
-        self.touched.lock().insert(layout.fragment);
+    pub(super) fn mark_table_used(&self, layout: &Layout) {
+        self.used_fragments.lock().insert(layout.fragment);
     }
 
     /// Returns true if the transaction has used the table.
-    pub(super) fn has_touched(&self, layout: &Layout) -> bool {
-        self.touched.lock().contains(&layout.fragment)
+    pub(super) fn has_used_table(&self, layout: &Layout) -> bool {
+        self.used_fragments.lock().contains(&layout.fragment)
     }
 
     /// Marks the read transaction as stale and discards the record of its reads.
-    pub(super) fn forget_reads(&self) {
-        *self.seen.lock() = ReadSet::default();
-        self.state.lock().stale = true;
+    pub(super) fn discard_reads(&self) {
+        *self.read_set.lock() = ReadSet::default();
+        self.state.lock().is_read_stale = true;
     }
 
     /// Records a failure, after which only a rollback is allowed. `InFailedTransaction` is replaced by the branch's
@@ -241,7 +241,7 @@ impl BranchInner {
     }
 
     /// Registers a scan that must not see later writes.
-    pub(super) fn register(&self, scan: &Arc<scan::Cursor>) {
+    pub(super) fn register_scan(&self, scan: &Arc<scan::Cursor>) {
         let mut scans = self.scans.lock();
         scans.retain(|scan| scan.strong_count() > 0);
         scans.push(Arc::downgrade(scan));
@@ -253,65 +253,66 @@ impl BranchInner {
         check_writable(&self.options, table)?;
         let scans = std::mem::take(&mut *self.scans.lock());
         for scan in scans.iter().filter_map(Weak::upgrade) {
-            scan.read_to_the_end().await?;
+            scan.buffer_remaining_rows().await?;
         }
-        self.state.lock().wrote = true;
+        self.state.lock().has_writes = true;
         Ok(())
     }
 
     /// Rolls back the transaction unless it has already ended.
     fn end(&self) {
-        let link = self.state.lock().end();
-        self.seen.lock().invalidate();
-        if let Some(link) = link {
-            link.rollback_tracked(&self.site.rollbacks);
-            let leftovers = std::mem::take(&mut *self.leftovers.lock());
-            leftovers.spawn_drop_after_rollback(&self.site, link);
+        let conn = self.state.lock().end();
+        self.read_set.lock().invalidate();
+        if let Some(conn) = conn {
+            conn.rollback_tracked(&self.site.rollbacks);
+            let index_drops = std::mem::take(&mut *self.pending_index_drops.lock());
+            index_drops.spawn_drop_after_rollback(&self.site, conn);
         }
     }
 
     /// Ends the branch and returns its transaction for committing or preparing. Returns `None` if there is nothing to
     /// commit. If `even_without_writes` is true, a write transaction is returned even if it has not written.
-    async fn take_for_commit(&self, always: bool) -> Result<Option<Arc<Link>>> {
+    async fn take_for_commit(&self, even_without_writes: bool) -> Result<Option<Arc<SiteConnection>>> {
         let _guard = self.transaction_lock.lock().await;
         let mut state = self.state.lock();
         let outcome = state.check();
-        let link = state.end();
-        self.seen.lock().invalidate();
+        let conn = state.end();
+        self.read_set.lock().invalidate();
         if let Err(error) = outcome {
-            if let Some(link) = link {
-                link.rollback_tracked(&self.site.rollbacks);
+            if let Some(conn) = conn {
+                conn.rollback_tracked(&self.site.rollbacks);
             }
             return Err(error);
         }
-        let Some(link) = link else { return Ok(None) };
-        let needs_commit = state.phase == Phase::Writing && !self.options.read_only && (always || state.wrote);
+        let Some(conn) = conn else { return Ok(None) };
+        let needs_commit =
+            state.phase == Phase::Writing && !self.options.read_only && (even_without_writes || state.has_writes);
         if !needs_commit {
             // Nothing was written, so a rollback suffices to release the snapshot and locks.
-            link.rollback_tracked(&self.site.rollbacks);
+            conn.rollback_tracked(&self.site.rollbacks);
             return Ok(None);
         }
         // Pending savepoints no longer matter, but a pending rollback to one must be sent.
         let commands = state.take_savepoint_commands();
         drop(state);
         if let Some(commands) = commands {
-            link.queue(&commands);
+            conn.queue(&commands);
         }
-        Ok(Some(link))
+        Ok(Some(conn))
     }
 
     /// Runs `XA END` followed by the commands that `commands` builds from the XID. Returns the XID.
-    async fn end_with(&self, link: &Arc<Link>, commands: impl Fn(&str) -> String) -> Result<String> {
-        let TransactionKind::Xa(xid) = &link.kind else {
+    async fn end_with(&self, conn: &Arc<SiteConnection>, commands: impl Fn(&str) -> String) -> Result<String> {
+        let TransactionKind::Xa(xid) = &conn.kind else {
             return Err(Error::internal("cannot commit or prepare a transaction that is not an XA transaction"));
         };
-        let outcome = link.execute(&format!("XA END '{xid}'; {}", commands(xid))).await;
+        let outcome = conn.execute(&format!("XA END '{xid}'; {}", commands(xid))).await;
         if let Err(error) = &outcome {
-            link.rollback();
+            conn.rollback();
             // If the connection was lost, the transaction may have committed, so its DDL must not be undone.
             if error.kind() != ErrorKind::SiteUnavailable {
-                let leftovers = std::mem::take(&mut *self.leftovers.lock());
-                leftovers.spawn_drop_after_rollback(&self.site, link.clone());
+                let index_drops = std::mem::take(&mut *self.pending_index_drops.lock());
+                index_drops.spawn_drop_after_rollback(&self.site, conn.clone());
             }
         }
         outcome.map(|()| xid.clone())
@@ -329,10 +330,10 @@ impl Branch for MysqlBranch {
             return;
         }
         let mut state = self.0.state.lock();
-        state.stale = true;
+        state.is_read_stale = true;
         state.snapshot = self.0.site.clock();
         drop(state);
-        *self.0.seen.lock() = ReadSet::default();
+        *self.0.read_set.lock() = ReadSet::default();
     }
 
     async fn take_snapshot(&self) -> Result<()> {
@@ -341,12 +342,12 @@ impl Branch for MysqlBranch {
         scan::run_to_completion(async move { inner.take_snapshot().await }).await
     }
 
-    async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
-        scan::get(&self.0, &*self.0.site.layout(at)?, key).await
+    async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        scan::get(&self.0, &*self.0.site.layout(replica)?, key).await
     }
 
-    fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        scan::scan(self.0.clone(), self.0.site.layout(at)?, request)
+    fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
+        scan::scan(self.0.clone(), self.0.site.layout(replica)?, request)
     }
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
@@ -354,46 +355,52 @@ impl Branch for MysqlBranch {
         Ok(results::stream_query(self.0.clone(), statement))
     }
 
-    async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>> {
-        lock::lock(&self.0, &*self.0.site.layout(at)?, keys, mode, wait).await
+    async fn lock(
+        &self,
+        replica: &Replica,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>> {
+        lock::lock(&self.0, &*self.0.site.layout(replica)?, keys, mode, wait).await
     }
 
     async fn find_unique(
         &self,
-        at: &Replica,
+        replica: &Replica,
         index: Option<IndexId>,
         values: &[Value],
         mode: LockMode,
     ) -> Result<Option<Row>> {
-        lock::find_unique(&self.0, &*self.0.site.layout(at)?, index, values, mode).await
+        lock::find_unique(&self.0, &*self.0.site.layout(replica)?, index, values, mode).await
     }
 
-    async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()> {
-        write::apply(&self.0, &*self.0.site.layout(at)?, changes).await
+    async fn apply(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+        write::apply(&self.0, &*self.0.site.layout(replica)?, changes).await
     }
 
-    async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()> {
-        define::build_index(&self.0, &*self.0.site.layout(at)?, index).await
+    async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
+        define::build_index(&self.0, &*self.0.site.layout(replica)?, index).await
     }
 
-    async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
-        define::define(&self.0, &*self.0.site.layout(at)?, before).await
+    async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
+        define::define(&self.0, &*self.0.site.layout(replica)?, before).await
     }
 
-    async fn misplaced(&self, at: &Replica) -> Result<PlacementCheck> {
-        adopt::misplaced(&self.0, &*self.0.site.layout(at)?).await
+    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
+        adopt::misplaced(&self.0, &*self.0.site.layout(replica)?).await
     }
 
-    async fn native_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        digest::range_digest(&self.0, &*self.0.site.layout(at)?, range).await
+    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        digest::range_digest(&self.0, &*self.0.site.layout(replica)?, range).await
     }
 
-    async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
-        adopt::drift(&self.0, &*self.0.site.layout(at)?).await
+    async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
+        adopt::drift(&self.0, &*self.0.site.layout(replica)?).await
     }
 
-    async fn clear(&self, at: &Replica) -> Result<()> {
-        adopt::clear(&self.0, &*self.0.site.layout(at)?).await
+    async fn clear(&self, replica: &Replica) -> Result<()> {
+        adopt::clear(&self.0, &*self.0.site.layout(replica)?).await
     }
 
     fn meta(&self) -> Option<&dyn Meta> {
@@ -401,7 +408,7 @@ impl Branch for MysqlBranch {
     }
 
     fn lock_owner(&self) -> u64 {
-        self.0.state.lock().write_link().map_or(0, |link| link.id.into())
+        self.0.state.lock().write_connection().map_or(0, |conn| conn.id.into())
     }
 
     fn blocked_by(&self) -> Vec<u64> {
@@ -416,12 +423,12 @@ impl Branch for MysqlBranch {
         if self.0.state.lock().rollback_to(savepoint).is_none() {
             return;
         }
-        self.0.seen.lock().invalidate();
+        self.0.read_set.lock().invalidate();
         self.0.value_locks.clear_index_locks();
     }
 
     fn has_writes(&self) -> bool {
-        self.0.state.lock().wrote
+        self.0.state.lock().has_writes
     }
 
     fn has_locks(&self) -> bool {
@@ -430,15 +437,15 @@ impl Branch for MysqlBranch {
 
     async fn commit(&self) -> Result<Timestamp> {
         let inner = &self.0;
-        let Some(link) = inner.take_for_commit(false).await? else { return Ok(inner.site.clock()) };
-        match inner.end_with(&link, |xid| format!("XA COMMIT '{xid}' ONE PHASE")).await {
+        let Some(conn) = inner.take_for_commit(false).await? else { return Ok(inner.site.clock()) };
+        match inner.end_with(&conn, |xid| format!("XA COMMIT '{xid}' ONE PHASE")).await {
             Ok(_) => {
-                link.mark_ended();
-                let leftovers = std::mem::take(&mut *inner.leftovers.lock());
-                leftovers.drop_after_commit(&inner.site).await;
+                conn.mark_ended();
+                let index_drops = std::mem::take(&mut *inner.pending_index_drops.lock());
+                index_drops.drop_after_commit(&inner.site).await;
                 Ok(inner.site.clock())
             }
-            Err(error) if error.kind() == ErrorKind::SiteUnavailable => Err(lost_commit(&inner.site.name)),
+            Err(error) if error.kind() == ErrorKind::SiteUnavailable => Err(commit_outcome_unknown(&inner.site.name)),
             Err(error) => Err(error),
         }
     }
@@ -446,24 +453,24 @@ impl Branch for MysqlBranch {
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
         let inner = &self.0;
         // Prepare even if the branch has only locked or read, because its locks must be held until the end.
-        let Some(link) = inner.take_for_commit(true).await? else { return Ok(()) };
-        let TransactionKind::Xa(xid) = &link.kind else {
+        let Some(conn) = inner.take_for_commit(true).await? else { return Ok(()) };
+        let TransactionKind::Xa(xid) = &conn.kind else {
             return Err(Error::internal("cannot prepare a transaction that is not an XA transaction"));
         };
         // Use a short lock timeout. A second transaction with the same name is an error and should not wait.
-        let entry = format!(
+        let insert_sql = format!(
             "SET SESSION innodb_lock_wait_timeout = 1; \
              INSERT INTO {} (name, xid, session, made) VALUES ({}, {}, {}, UTC_TIMESTAMP()) \
              ON DUPLICATE KEY UPDATE xid = VALUES(xid), session = VALUES(session), made = VALUES(made)",
             inner.site.system.branches,
             literal(name.as_str()),
             literal(xid),
-            link.id
+            conn.id
         );
         inner.site.ensure_system_tables().await?;
-        if let Err(error) = link.execute(&entry).await {
-            link.rollback();
-            std::mem::take(&mut *inner.leftovers.lock()).spawn_drop_after_rollback(&inner.site, link);
+        if let Err(error) = conn.execute(&insert_sql).await {
+            conn.rollback();
+            std::mem::take(&mut *inner.pending_index_drops.lock()).spawn_drop_after_rollback(&inner.site, conn);
             return Err(match error.kind() {
                 ErrorKind::LockTimeout => Error::new(
                     ErrorKind::DuplicateObject,
@@ -472,9 +479,9 @@ impl Branch for MysqlBranch {
                 _ => error,
             });
         }
-        let xid = inner.end_with(&link, |xid| format!("XA PREPARE '{xid}'")).await?;
-        link.mark_prepared();
-        inner.site.park(name.clone(), link, xid, std::mem::take(&mut *inner.leftovers.lock()));
+        let xid = inner.end_with(&conn, |xid| format!("XA PREPARE '{xid}'")).await?;
+        conn.mark_prepared();
+        inner.site.hold_prepared(name.clone(), conn, xid, std::mem::take(&mut *inner.pending_index_drops.lock()));
         Ok(())
     }
 

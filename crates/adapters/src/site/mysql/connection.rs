@@ -21,8 +21,8 @@ pub(super) type Pool = pool::Pool<Connector>;
 pub(super) type Lease = pool::Lease<Connector>;
 
 /// Returns the prefix of the named locks that mark an incarnation's connections. The connection id is appended to it.
-pub(super) fn owner_lock_prefix(run: &str) -> String {
-    format!("{run}/")
+pub(super) fn owner_lock_prefix(incarnation_marker: &str) -> String {
+    format!("{incarnation_marker}/")
 }
 
 /// The server's `max_allowed_packet` as last read, or 0 if it must be read again. A session keeps the limit that it
@@ -76,7 +76,7 @@ pub(super) struct Connection {
     pub(super) max_packet: usize,
     pub(super) packet_limit: PacketLimit,
     /// True if the connection must not be reused.
-    pub(super) broken: bool,
+    pub(super) is_broken: bool,
 }
 
 /// Opens connections for the pool.
@@ -95,7 +95,7 @@ impl Connector {
             let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
             match Conn::new(self.options.encrypted().map_err(|reason| self.site.unavailable(reason))?).await {
                 Err(mysql_async::Error::Driver(DriverError::NoClientSslFlagFromServer))
-                    if encryption == Encryption::IfPossible => {}
+                    if encryption == Encryption::Preferred => {}
                 outcome => return outcome.map_err(|e| self.connect_error(e)),
             }
         }
@@ -107,10 +107,10 @@ impl Connector {
             mysql_async::Error::Server(e) if e.code == number::NO_SUCH_DATABASE => Some("Create the database first."),
             _ => None,
         };
-        let refused = self.site.mysql_connect_error(error);
+        let converted = self.site.mysql_connect_error(error);
         match hint {
-            Some(hint) => refused.hint(hint),
-            None => refused,
+            Some(hint) => converted.hint(hint),
+            None => converted,
         }
     }
 }
@@ -148,7 +148,7 @@ impl pool::Connector for Connector {
 
     async fn connect(&self) -> Result<Connection> {
         let mut conn = self.open().await?;
-        let to_error = |e| self.site.mysql(e);
+        let to_error = |e| self.site.convert_mysql_error(e);
         let settings = "SELECT VERSION(), @@innodb_rollback_on_timeout, @@max_allowed_packet";
         let settings: Option<(String, bool, usize)> = conn.query_first(settings).await.map_err(to_error)?;
         let (version, rollback_on_timeout, max_packet) = settings.unwrap_or_default();
@@ -161,20 +161,20 @@ impl pool::Connector for Connector {
         }
         conn.query_drop(session_setup_sql(flavor)).await.map_err(to_error)?;
         if let Some(owner) = &self.owner {
-            let (all, run) = (owner.cluster_prefix(), owner_lock_prefix(&owner.own_marker()));
+            let (cluster_prefix, incarnation_prefix) = (owner.cluster_prefix(), owner_lock_prefix(&owner.own_marker()));
             let locks = format!(
-                "DO GET_LOCK(CONCAT('{all}', CONNECTION_ID()), 0), GET_LOCK(CONCAT('{run}', CONNECTION_ID()), 0)"
+                "DO GET_LOCK(CONCAT('{cluster_prefix}', CONNECTION_ID()), 0), GET_LOCK(CONCAT('{incarnation_prefix}', CONNECTION_ID()), 0)"
             );
             conn.query_drop(locks).await.map_err(to_error)?;
         }
         self.packet_limit.store(max_packet, Ordering::Relaxed);
         let packet_limit = self.packet_limit.clone();
-        Ok(Connection { conn, flavor, rollback_on_timeout, max_packet, packet_limit, broken: false })
+        Ok(Connection { conn, flavor, rollback_on_timeout, max_packet, packet_limit, is_broken: false })
     }
 
     fn is_closed(&self, connection: &Connection) -> bool {
         let is_outdated = connection.max_packet != self.packet_limit.load(Ordering::Relaxed);
-        connection.broken || is_outdated || connection.conn.is_disconnected()
+        connection.is_broken || is_outdated || connection.conn.is_disconnected()
     }
 
     async fn check_health(&self, connection: &mut Connection) -> bool {

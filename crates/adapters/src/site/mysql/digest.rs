@@ -6,7 +6,7 @@
 
 use super::branch::{BranchInner, ScanMode};
 use super::layout::Layout;
-use super::values::{Params, number, string};
+use super::values::{Params, column_string, column_u64};
 use crate::site::predicate::Condition;
 use atoll_model::{Result, SqlType};
 use atoll_ports::digest::{Digest, HASH_DIGITS};
@@ -23,9 +23,9 @@ pub(super) async fn range_digest(
     layout: &Layout,
     range: &KeyRange,
 ) -> Result<Option<Digest>> {
-    let Some(canonical) = canonical(layout) else { return Ok(None) };
-    let (link, reading) = inner.reader(&[layout]).await?;
-    if inner.locks_reads() || reading == ScanMode::SingleStatement {
+    let Some(canonical) = canonical_row_expression(layout) else { return Ok(None) };
+    let (conn, scan_mode) = inner.transaction_for_read(&[layout]).await?;
+    if inner.locks_reads() || scan_mode == ScanMode::SingleStatement {
         return Ok(None);
     }
     let (condition, values) = Condition::for_range(layout, &layout.key, range);
@@ -35,25 +35,25 @@ pub(super) async fn range_digest(
         "SELECT COUNT(*), CAST(COALESCE(SUM(COALESCE({hash}, {sentinel})), 0) AS CHAR) FROM {}{condition}",
         layout.relation
     );
-    let params = Params::of(values.iter().map(|(ty, value)| (ty, value)))?;
-    let rows = inner.record_failure(link.query(&sql, params).await)?;
+    let params = Params::from_values(values.iter().map(|(ty, value)| (ty, value)))?;
+    let rows = inner.record_failure(conn.query(&sql, params).await)?;
     let Some(row) = rows.first() else { return Ok(None) };
-    let rows = number(row, 0);
+    let rows = column_u64(row, 0);
     let max_sum = u128::from(rows) << (4 * HASH_DIGITS);
-    Ok(string(row, 1).parse().ok().filter(|sum: &u128| *sum <= max_sum).map(|sum| Digest { rows, sum }))
+    Ok(column_string(row, 1).parse().ok().filter(|sum: &u128| *sum <= max_sum).map(|sum| Digest { rows, sum }))
 }
 
 /// Returns an SQL expression for the canonical text of a row.
-fn canonical(layout: &Layout) -> Option<String> {
-    let piece = |at: usize| {
-        let (column, text) = (layout.column(at), text_expression(layout.ty(at), &layout.column(at))?);
+fn canonical_row_expression(layout: &Layout) -> Option<String> {
+    let column_expression = |position: usize| {
+        let (column, text) = (layout.column(position), text_expression(layout.ty(position), &layout.column(position))?);
         // Casting to binary allows concatenating text of different collations.
         Some(format!(
             "CASE WHEN {column} IS NULL THEN 'N' ELSE CONCAT(LENGTH({text}), ':', CAST({text} AS BINARY)) END"
         ))
     };
-    let pieces: Option<Vec<String>> = (0..layout.table.columns.len()).map(piece).collect();
-    Some(format!("CONCAT({})", pieces?.join(", ")))
+    let column_expressions: Option<Vec<String>> = (0..layout.table.columns.len()).map(column_expression).collect();
+    Some(format!("CONCAT({})", column_expressions?.join(", ")))
 }
 
 /// Returns an SQL expression that formats a non-NULL value as Atoll does.

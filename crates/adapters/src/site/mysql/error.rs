@@ -20,9 +20,9 @@ pub(super) mod number {
 
 impl SiteName {
     /// Converts a driver error.
-    pub(super) fn mysql(&self, error: mysql_async::Error) -> Error {
+    pub(super) fn convert_mysql_error(&self, error: mysql_async::Error) -> Error {
         match error {
-            mysql_async::Error::Server(server) => self.mysql_server(&server),
+            mysql_async::Error::Server(server) => self.convert_mysql_server_error(&server),
             other => self.unavailable(root_cause(&other)),
         }
     }
@@ -30,8 +30,8 @@ impl SiteName {
     /// Converts an error that occurred while connecting.
     pub(super) fn mysql_connect_error(&self, error: mysql_async::Error) -> Error {
         match error {
-            mysql_async::Error::Server(server) if kind(server.code) == Some(ErrorKind::TooManyConnections) => {
-                self.mysql_server(&server)
+            mysql_async::Error::Server(server) if error_kind(server.code) == Some(ErrorKind::TooManyConnections) => {
+                self.convert_mysql_server_error(&server)
             }
             mysql_async::Error::Server(server) => self
                 .unavailable(&server.message)
@@ -43,8 +43,8 @@ impl SiteName {
         }
     }
 
-    fn mysql_server(&self, server: &ServerError) -> Error {
-        let kind = match kind(server.code) {
+    fn convert_mysql_server_error(&self, server: &ServerError) -> Error {
+        let kind = match error_kind(server.code) {
             Some(ErrorKind::SiteUnavailable) => return self.unavailable(&server.message),
             Some(kind) => kind,
             None => {
@@ -71,7 +71,7 @@ fn duplicate_index_name(message: &str) -> Option<&str> {
 }
 
 /// Maps a MySQL error number to an error kind.
-fn kind(code: u16) -> Option<ErrorKind> {
+fn error_kind(code: u16) -> Option<ErrorKind> {
     Some(match code {
         number::DUPLICATE_KEY | 1586 => ErrorKind::UniqueViolation,
         1205 | 3572 => ErrorKind::LockTimeout,
@@ -120,7 +120,7 @@ mod tests {
 
     fn server_error(code: u16, message: &str) -> Error {
         let server = ServerError { code, message: message.into(), state: "HY000".into() };
-        SiteName("s".into()).mysql(mysql_async::Error::Server(server))
+        SiteName("s".into()).convert_mysql_error(mysql_async::Error::Server(server))
     }
 
     #[test]

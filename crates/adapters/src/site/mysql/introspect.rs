@@ -5,28 +5,28 @@
 
 use super::connection::Flavor;
 use super::layout::literal;
-use super::link::Link;
+use super::site_connection::SiteConnection;
 use super::types::{self, DeclaredType};
-use super::values::{number, string};
+use super::values::{column_string, column_u64};
 use atoll_model::{NewSequence, Result, SqlType};
 use atoll_ports::site::{SiteColumn, SiteTable};
 use mysql_async::{Row, Value};
 use std::collections::BTreeMap;
 
 /// The `information_schema.COLUMNS` fields that [`declared`] reads. They must come first in the select list.
-pub(super) const COLUMNS: &str = "COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_MAXIMUM_LENGTH, NUMERIC_PRECISION, \
+pub(super) const COLUMN_FIELDS: &str = "COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_MAXIMUM_LENGTH, NUMERIC_PRECISION, \
      NUMERIC_SCALE, CHARACTER_SET_NAME, IS_NULLABLE, COLLATION_NAME, DATETIME_PRECISION, EXTRA";
 
 /// Parses a column's declared type from a catalog row.
-pub(super) fn declared(row: &Row) -> DeclaredType {
+pub(super) fn parse_declared_type(row: &Row) -> DeclaredType {
     DeclaredType {
-        base: string(row, 1).to_lowercase(),
-        full: string(row, 2).to_lowercase(),
-        length: number(row, 3),
-        precision: number(row, 4),
-        scale: number(row, 5),
-        fraction: number(row, 9),
-        charset: string(row, 6),
+        base: column_string(row, 1).to_lowercase(),
+        full: column_string(row, 2).to_lowercase(),
+        length: column_u64(row, 3),
+        precision: column_u64(row, 4),
+        scale: column_u64(row, 5),
+        fractional_digits: column_u64(row, 9),
+        charset: column_string(row, 6),
     }
 }
 
@@ -38,23 +38,23 @@ pub(super) fn is_server_generated(extra: &str) -> bool {
 }
 
 /// Returns the tables of a database, or `None` if it does not exist.
-pub(super) async fn tables(link: &Link, schema: &str) -> Result<Option<Vec<SiteTable>>> {
+pub(super) async fn tables(conn: &SiteConnection, schema: &str) -> Result<Option<Vec<SiteTable>>> {
     let name = literal(schema);
     let exists_sql = format!("SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = {name}");
-    if link.query_text(&exists_sql).await?.is_empty() {
+    if conn.query_text(&exists_sql).await?.is_empty() {
         return Ok(None);
     }
     let condition = format!("TABLE_SCHEMA = {name} AND TABLE_TYPE = 'BASE TABLE' AND ENGINE = 'InnoDB'");
     let sql = format!(
-        "SELECT {COLUMNS}, c.COLUMN_DEFAULT, t.AUTO_INCREMENT, t.TABLE_NAME \
+        "SELECT {COLUMN_FIELDS}, c.COLUMN_DEFAULT, t.AUTO_INCREMENT, t.TABLE_NAME \
          FROM (SELECT TABLE_NAME, TABLE_SCHEMA, AUTO_INCREMENT FROM information_schema.TABLES WHERE {condition}) t \
          JOIN information_schema.COLUMNS c USING (TABLE_SCHEMA, TABLE_NAME) ORDER BY t.TABLE_NAME, c.ORDINAL_POSITION"
     );
     let mut tables: BTreeMap<String, SiteTable> = BTreeMap::new();
-    for row in link.query_text(&sql).await? {
-        let name = string(&row, 13);
-        let fresh = || SiteTable { name: name.clone(), columns: vec![], key: None, unique: vec![] };
-        tables.entry(name.clone()).or_insert_with(fresh).columns.push(column(&row, link.flavor));
+    for row in conn.query_text(&sql).await? {
+        let name = column_string(&row, 13);
+        let new_table = || SiteTable { name: name.clone(), columns: vec![], key: None, unique: vec![] };
+        tables.entry(name.clone()).or_insert_with(new_table).columns.push(parse_column(&row, conn.flavor));
     }
     let sql = format!(
         "SELECT TABLE_NAME, INDEX_NAME, COLUMN_NAME, SUB_PART IS NULL AND COLUMN_NAME IS NOT NULL \
@@ -62,12 +62,12 @@ pub(super) async fn tables(link: &Link, schema: &str) -> Result<Option<Vec<SiteT
          ORDER BY TABLE_NAME, INDEX_NAME, SEQ_IN_INDEX"
     );
     let mut indexes: BTreeMap<(String, String), Option<Vec<String>>> = BTreeMap::new();
-    for row in link.query_text(&sql).await? {
-        let columns = indexes.entry((string(&row, 0), string(&row, 1))).or_insert_with(|| Some(vec![]));
+    for row in conn.query_text(&sql).await? {
+        let columns = indexes.entry((column_string(&row, 0), column_string(&row, 1))).or_insert_with(|| Some(vec![]));
         match columns {
             // Skip indexes on a prefix or an expression.
-            _ if number(&row, 3) == 0 => *columns = None,
-            Some(columns) => columns.push(string(&row, 2)),
+            _ if column_u64(&row, 3) == 0 => *columns = None,
+            Some(columns) => columns.push(column_string(&row, 2)),
             None => {}
         }
     }
@@ -82,12 +82,12 @@ pub(super) async fn tables(link: &Link, schema: &str) -> Result<Option<Vec<SiteT
     Ok(Some(tables.into_values().collect()))
 }
 
-fn column(row: &Row, flavor: Flavor) -> SiteColumn {
-    let (declared, extra) = (declared(row), string(row, 10));
+fn parse_column(row: &Row, flavor: Flavor) -> SiteColumn {
+    let (declared, extra) = (parse_declared_type(row), column_string(row, 10));
     let ty = types::from_site_type(&declared);
     let is_auto_increment = extra.to_lowercase().contains("auto_increment");
     // The next AUTO_INCREMENT value, or 1 if the table has none yet.
-    let start = i64::try_from(number(row, 12)).unwrap_or(i64::MAX).max(1);
+    let start = i64::try_from(column_u64(row, 12)).unwrap_or(i64::MAX).max(1);
     let sequence = is_auto_increment.then(|| NewSequence {
         name: String::new(),
         start,
@@ -101,14 +101,14 @@ fn column(row: &Row, flavor: Flavor) -> SiteColumn {
         cycle: false,
     });
     let default = match row.as_ref(11) {
-        Some(Value::Bytes(text)) => default_of(flavor, &ty, &String::from_utf8_lossy(text), &extra),
+        Some(Value::Bytes(text)) => default_expression(flavor, &ty, &String::from_utf8_lossy(text), &extra),
         _ => None,
     };
     SiteColumn {
-        name: string(row, 0),
+        name: column_string(row, 0),
         ty,
-        declared: declared.full,
-        not_null: string(row, 7) == "NO",
+        declared_type: declared.full,
+        not_null: column_string(row, 7) == "NO",
         default: default.filter(|_| sequence.is_none()),
         sequence,
         problem: is_server_generated(&extra).then_some("the site generates or updates its values"),
@@ -116,7 +116,7 @@ fn column(row: &Row, flavor: Flavor) -> SiteColumn {
 }
 
 /// Converts a column default to an SQL expression.
-fn default_of(flavor: Flavor, ty: &Option<SqlType>, text: &str, extra: &str) -> Option<String> {
+fn default_expression(flavor: Flavor, ty: &Option<SqlType>, text: &str, extra: &str) -> Option<String> {
     let is_expression = flavor == Flavor::MariaDb || extra.to_lowercase().contains("default_generated");
     Some(match (ty, text) {
         // MariaDB reports a missing default as `NULL`.

@@ -58,13 +58,14 @@ pub(super) fn table_name(fragment: FragmentId) -> String {
 
 impl Layout {
     /// Creates the layout of a replica. `schema` is the database in which Atoll creates its tables.
-    pub(super) fn new(at: &Replica, schema: &str) -> Result<Self> {
-        let table = at.table.clone();
-        let adopted = table.fragments.iter().find(|f| f.id == at.fragment).and_then(|f| f.adopted.get(&at.site));
-        let own = table_name(at.fragment);
+    pub(super) fn new(replica: &Replica, schema: &str) -> Result<Self> {
+        let table = replica.table.clone();
+        let adopted =
+            table.fragments.iter().find(|f| f.id == replica.fragment).and_then(|f| f.adopted.get(&replica.site));
+        let generated_name = table_name(replica.fragment);
         let (schema, name) = match adopted {
-            Some(full) => full.split_once('.').unwrap_or((schema, full)),
-            None => (schema, own.as_str()),
+            Some(adopted_name) => adopted_name.split_once('.').unwrap_or((schema, adopted_name)),
+            None => (schema, generated_name.as_str()),
         };
         let key = table.key_positions();
         if key.len() != table.key.len() || key.is_empty() {
@@ -73,20 +74,20 @@ impl Layout {
         let mut layout = Layout {
             relation: format!("{}.{}", quote(schema), quote(name)),
             columns: String::new(),
-            fragment: at.fragment,
+            fragment: replica.fragment,
             adopted: adopted.is_some(),
             schema: schema.to_owned(),
             name: name.to_owned(),
             key,
             table: table.clone(),
         };
-        layout.columns = layout.list(&(0..table.columns.len()).collect::<Vec<_>>());
+        layout.columns = layout.column_list(&(0..table.columns.len()).collect::<Vec<_>>());
         Ok(layout)
     }
 
     /// Returns the type of the column at a position.
-    pub(super) fn ty(&self, at: usize) -> &SqlType {
-        &self.table.columns[at].ty
+    pub(super) fn ty(&self, position: usize) -> &SqlType {
+        &self.table.columns[position].ty
     }
 
     /// Returns the types of all columns.
@@ -95,18 +96,18 @@ impl Layout {
     }
 
     /// Returns a column's name at the site.
-    pub(super) fn site_name(&self, column: &Column) -> String {
+    pub(super) fn site_column_name(&self, column: &Column) -> String {
         if self.adopted { column.name.clone() } else { format!("c{}", column.id) }
     }
 
     /// Returns the quoted name of the column at a position.
-    pub(super) fn column(&self, at: usize) -> String {
-        quote(&self.site_name(&self.table.columns[at]))
+    pub(super) fn column(&self, position: usize) -> String {
+        quote(&self.site_column_name(&self.table.columns[position]))
     }
 
     /// Returns a comma-separated list of quoted column names.
-    pub(super) fn list(&self, positions: &[usize]) -> String {
-        positions.iter().map(|at| self.column(*at)).collect::<Vec<_>>().join(", ")
+    pub(super) fn column_list(&self, positions: &[usize]) -> String {
+        positions.iter().map(|position| self.column(*position)).collect::<Vec<_>>().join(", ")
     }
 
     /// Returns the column positions of an index, or of the key if `index` is `None`.
@@ -115,8 +116,8 @@ impl Layout {
     }
 
     /// Returns the placeholder for a parameter that is compared with the column at a position.
-    pub(super) fn placeholder(&self, at: usize) -> String {
-        match self.ty(at) {
+    pub(super) fn placeholder(&self, position: usize) -> String {
+        match self.ty(position) {
             // Without the cast, the server would compare a decimal and a string as floating-point numbers.
             SqlType::Numeric(limits) => {
                 let (precision, scale) = limits.map_or((38, atoll_model::UNCONSTRAINED_SCALE), |(p, s)| (p, s));
@@ -128,14 +129,15 @@ impl Layout {
 
     /// Returns a condition that each of the columns equals a parameter.
     pub(super) fn equality_condition(&self, positions: &[usize]) -> String {
-        let equal = positions.iter().map(|at| format!("{} = {}", self.column(*at), self.placeholder(*at)));
-        equal.collect::<Vec<_>>().join(" AND ")
+        let comparisons =
+            positions.iter().map(|position| format!("{} = {}", self.column(*position), self.placeholder(*position)));
+        comparisons.collect::<Vec<_>>().join(" AND ")
     }
 
     /// Returns a condition that matches any of `count` keys, in a form that the server executes as index lookups.
     pub(super) fn key_list_condition(&self, count: usize) -> String {
-        if let [at] = self.key[..] {
-            return format!("{} IN ({})", self.column(at), vec![self.placeholder(at); count].join(", "));
+        if let [position] = self.key[..] {
+            return format!("{} IN ({})", self.column(position), vec![self.placeholder(position); count].join(", "));
         }
         vec![format!("({})", self.equality_condition(&self.key)); count].join(" OR ")
     }
@@ -159,12 +161,13 @@ impl Layout {
         if site_name == "PRIMARY" {
             return Some(None);
         }
-        let of = |id: IndexId| site_name.strip_prefix(&format!("i{id}")).is_some_and(|rest| rest.starts_with('_'));
-        self.table.indexes.iter().find(|i| of(i.id)).map(|i| Some(i.id))
+        let is_name_of =
+            |id: IndexId| site_name.strip_prefix(&format!("i{id}")).is_some_and(|rest| rest.starts_with('_'));
+        self.table.indexes.iter().find(|i| is_name_of(i.id)).map(|i| Some(i.id))
     }
 
     /// Returns the user's name for the primary key constraint or an index.
-    pub(super) fn constraint(&self, index: Option<IndexId>) -> Option<String> {
+    pub(super) fn constraint_name(&self, index: Option<IndexId>) -> Option<String> {
         match index {
             None => self.table.primary_key.clone(),
             Some(id) => self.table.index(id).map(|i| i.name.clone()),
@@ -172,17 +175,17 @@ impl Layout {
     }
 
     /// Returns the Arrow schema of the given columns.
-    pub(super) fn arrow(&self, positions: &[usize]) -> SchemaRef {
-        columns::schema(positions.iter().map(|at| {
-            let column = &self.table.columns[*at];
+    pub(super) fn arrow_schema(&self, positions: &[usize]) -> SchemaRef {
+        columns::schema(positions.iter().map(|position| {
+            let column = &self.table.columns[*position];
             (column.name.as_str(), &column.ty, !column.not_null)
         }))
     }
 
     /// Returns true if the column is text in an adopted table, so that its collation is not known without querying the
     /// site.
-    pub(super) fn is_collated(&self, at: usize) -> bool {
-        self.adopted && types::is_text(self.ty(at))
+    pub(super) fn has_unknown_collation(&self, position: usize) -> bool {
+        self.adopted && types::is_text(self.ty(position))
     }
 }
 
@@ -191,21 +194,22 @@ impl Dialect for Layout {
         &self.table
     }
 
-    fn equality_operand(&self, at: usize) -> String {
-        self.column(at)
+    fn equality_operand(&self, position: usize) -> String {
+        self.column(position)
     }
 
-    fn ordered(&self, at: usize) -> String {
+    fn ordering_operand(&self, position: usize) -> String {
         // Every key or index column was created with the required collation or verified to have it.
-        self.column(at)
+        self.column(position)
     }
 
-    fn is_comparable(&self, at: usize) -> bool {
+    fn is_comparable(&self, position: usize) -> bool {
         // A text column of an adopted table may have any collation.
-        !self.is_collated(at) && !matches!(self.ty(at), SqlType::Json | SqlType::Jsonb | SqlType::Array(_))
+        !self.has_unknown_collation(position)
+            && !matches!(self.ty(position), SqlType::Json | SqlType::Jsonb | SqlType::Array(_))
     }
 
-    fn parameter(&self, at: usize, _: usize) -> String {
-        self.placeholder(at)
+    fn parameter(&self, position: usize, _: usize) -> String {
+        self.placeholder(position)
     }
 }

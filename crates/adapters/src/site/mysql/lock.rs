@@ -18,9 +18,9 @@
 
 use super::branch::BranchInner;
 use super::layout::Layout;
-use super::link::Link;
 use super::read_set::{PriorRead, key_hash, row_hash};
 use super::site::integer_params;
+use super::site_connection::SiteConnection;
 use super::system::{INDEX_LOCK_ROWS, VALUE_LOCK_ROWS};
 use super::values::{Params, decode_row};
 use crate::site::{index_columns, locks};
@@ -43,24 +43,24 @@ pub(super) async fn lock(
     locks::check_keys(&layout.table, keys)?;
     inner.site.rollbacks.wait_before_locking(wait).await;
     let has_snapshot = inner.has_transaction_snapshot();
-    let link = inner.writer().await?;
-    inner.touch(layout);
-    let mut found = Vec::with_capacity(keys.len());
+    let conn = inner.transaction_for_write().await?;
+    inner.mark_table_used(layout);
+    let mut locked_rows = Vec::with_capacity(keys.len());
     for keys in keys.chunks(layout.max_keys_per_statement(MAX_KEYS_PER_STATEMENT)) {
-        let locked = lock_chunk(&link, layout, keys, mode, wait).await;
-        let locked = inner.record_failure(locked.map_err(|e| locks::not_available(e, &layout.table, wait)))?;
+        let locked = lock_chunk(&conn, layout, keys, mode, wait).await;
+        let locked = inner.record_failure(locked.map_err(|e| locks::convert_nowait_error(e, &layout.table, wait)))?;
         let changed = inner.record_failure(match inner.options.isolation {
-            Isolation::ReadCommitted => changed_since(inner, layout, keys, &locked).await,
+            Isolation::ReadCommitted => changed_since_read(inner, layout, keys, &locked).await,
             Isolation::RepeatableRead | Isolation::Serializable if has_snapshot => {
-                check_unchanged(&link, layout, keys, &locked).await
+                check_unchanged(&conn, layout, keys, &locked).await
             }
             // The transaction has no earlier snapshot to conflict with.
             Isolation::RepeatableRead | Isolation::Serializable => Ok(vec![false; keys.len()]),
         })?;
         let rows = locked.into_iter().zip(changed);
-        found.extend(rows.map(|(LockAttempt { locked, row }, changed)| LockedRow { locked, row, changed }));
+        locked_rows.extend(rows.map(|(LockAttempt { locked, row }, changed)| LockedRow { locked, row, changed }));
     }
-    Ok(found)
+    Ok(locked_rows)
 }
 
 /// The result of trying to lock one row.
@@ -69,19 +69,19 @@ struct LockAttempt {
     row: Option<Row>,
 }
 
-fn hash(key: &[Value]) -> u64 {
+fn hash_key(key: &[Value]) -> u64 {
     hash_values(&key.iter().collect::<Vec<_>>())
 }
 
 async fn lock_chunk(
-    link: &Link,
+    conn: &SiteConnection,
     layout: &Layout,
     keys: &[Vec<Value>],
     mode: LockMode,
     wait: LockWait,
 ) -> Result<Vec<LockAttempt>> {
     let clause = match mode {
-        LockMode::Shared => link.flavor.share_lock_clause(),
+        LockMode::Shared => conn.flavor.share_lock_clause(),
         LockMode::Exclusive => "FOR UPDATE",
     };
     let clause = match wait {
@@ -89,21 +89,26 @@ async fn lock_chunk(
         LockWait::NoWait => format!("{clause} NOWAIT"),
         LockWait::SkipLocked => format!("{clause} SKIP LOCKED"),
     };
-    let rows = fetch_rows(link, layout, keys, &clause).await?;
+    let rows = fetch_rows(conn, layout, keys, &clause).await?;
     let mut attempts: Vec<LockAttempt> =
-        keys.iter().map(|key| LockAttempt { locked: true, row: rows.get(&hash(key)).cloned() }).collect();
+        keys.iter().map(|key| LockAttempt { locked: true, row: rows.get(&hash_key(key)).cloned() }).collect();
     if wait == LockWait::SkipLocked && attempts.iter().any(|f| f.row.is_none()) {
         // Distinguish missing rows from rows that another transaction has locked.
-        let existing = fetch_rows(link, layout, keys, "").await?;
-        for (key, found) in keys.iter().zip(&mut attempts).filter(|(_, found)| found.row.is_none()) {
-            found.locked = !existing.contains_key(&hash(key));
+        let existing = fetch_rows(conn, layout, keys, "").await?;
+        for (key, attempt) in keys.iter().zip(&mut attempts).filter(|(_, attempt)| attempt.row.is_none()) {
+            attempt.locked = !existing.contains_key(&hash_key(key));
         }
     }
     Ok(attempts)
 }
 
 /// Fetches the rows with the given keys, indexed by key hash.
-async fn fetch_rows(link: &Link, layout: &Layout, keys: &[Vec<Value>], clause: &str) -> Result<HashMap<u64, Row>> {
+async fn fetch_rows(
+    conn: &SiteConnection,
+    layout: &Layout,
+    keys: &[Vec<Value>],
+    clause: &str,
+) -> Result<HashMap<u64, Row>> {
     let condition = match keys {
         [_] => layout.equality_condition(&layout.key),
         _ => layout.key_list_condition(keys.len()),
@@ -114,28 +119,28 @@ async fn fetch_rows(link: &Link, layout: &Layout, keys: &[Vec<Value>], clause: &
         layout.relation,
         layout.key_index_hint()
     );
-    let types: Vec<&SqlType> = layout.key.iter().map(|at| layout.ty(*at)).collect();
-    let params = Params::of(keys.iter().flat_map(|key| types.iter().copied().zip(key)))?;
+    let types: Vec<&SqlType> = layout.key.iter().map(|position| layout.ty(*position)).collect();
+    let params = Params::from_values(keys.iter().flat_map(|key| types.iter().copied().zip(key)))?;
     let mut rows = HashMap::with_capacity(keys.len());
-    for row in link.query(&sql, params).await? {
+    for row in conn.query(&sql, params).await? {
         let row = decode_row(row, layout.types())?;
-        rows.insert(hash(&layout.table.key_of(&row)), row);
+        rows.insert(hash_key(&layout.table.key_of(&row)), row);
     }
     Ok(rows)
 }
 
 /// Returns, for each row, whether it differs from what the statement has read.
-async fn changed_since(
+async fn changed_since_read(
     inner: &BranchInner,
     layout: &Layout,
     keys: &[Vec<Value>],
-    found: &[LockAttempt],
+    attempts: &[LockAttempt],
 ) -> Result<Vec<bool>> {
-    let numbers: Vec<u64> = keys.iter().map(|key| key_hash(layout.fragment, key)).collect();
-    let now: Vec<Option<u64>> = found.iter().map(|attempt| attempt.row.as_ref().map(row_hash)).collect();
-    let (before, view) = {
-        let seen = inner.seen.lock();
-        (numbers.iter().map(|key| seen.prior_read(*key)).collect::<Vec<_>>(), seen.view())
+    let key_hashes: Vec<u64> = keys.iter().map(|key| key_hash(layout.fragment, key)).collect();
+    let current_hashes: Vec<Option<u64>> = attempts.iter().map(|attempt| attempt.row.as_ref().map(row_hash)).collect();
+    let (before, snapshot_conn) = {
+        let read_set = inner.read_set.lock();
+        (key_hashes.iter().map(|key| read_set.prior_read(*key)).collect::<Vec<_>>(), read_set.snapshot())
     };
     let keys_to_fetch: Vec<Vec<Value>> = keys
         .iter()
@@ -143,41 +148,45 @@ async fn changed_since(
         .filter(|(_, b)| matches!(b, PriorRead::InSnapshot))
         .map(|(key, _)| key.clone())
         .collect();
-    let snapshot_rows = match view {
-        Some(view) if !keys_to_fetch.is_empty() => fetch_rows(&view, layout, &keys_to_fetch, "").await?,
+    let snapshot_rows = match snapshot_conn {
+        Some(snapshot_conn) if !keys_to_fetch.is_empty() => {
+            fetch_rows(&snapshot_conn, layout, &keys_to_fetch, "").await?
+        }
         _ => HashMap::new(),
     };
     let changed: Vec<bool> = before
         .iter()
         .enumerate()
-        .map(|(at, before)| {
-            found[at].locked
+        .map(|(i, before)| {
+            attempts[i].locked
                 && match before {
-                    PriorRead::Row(row) => *row != now[at],
-                    PriorRead::InSnapshot => snapshot_rows.get(&hash(&keys[at])).map(row_hash) != now[at],
+                    PriorRead::Row(row) => *row != current_hashes[i],
+                    PriorRead::InSnapshot => snapshot_rows.get(&hash_key(&keys[i])).map(row_hash) != current_hashes[i],
                     PriorRead::NotRead => false,
                     PriorRead::Unknown => true,
                 }
         })
         .collect();
-    let mut seen = inner.seen.lock();
-    for (at, key) in numbers.iter().enumerate().filter(|(at, _)| found[*at].locked && !changed[*at]) {
+    let mut read_set = inner.read_set.lock();
+    for (i, key) in key_hashes.iter().enumerate().filter(|(i, _)| attempts[*i].locked && !changed[*i]) {
         // The row is locked, so only this transaction can change it now.
-        seen.record_current(*key, now[at]);
+        read_set.record_current(*key, current_hashes[i]);
     }
     Ok(changed)
 }
 
 /// Fails if a locked row has changed since the transaction's snapshot.
 async fn check_unchanged(
-    link: &Link,
+    conn: &SiteConnection,
     layout: &Layout,
     keys: &[Vec<Value>],
     attempts: &[LockAttempt],
 ) -> Result<Vec<bool>> {
-    let seen = fetch_rows(link, layout, keys, "").await?;
-    let same = |(key, found): (&Vec<Value>, &LockAttempt)| !found.locked || seen.get(&hash(key)) == found.row.as_ref();
-    if keys.iter().zip(attempts).all(same) {
+    let snapshot_rows = fetch_rows(conn, layout, keys, "").await?;
+    let is_unchanged = |(key, attempt): (&Vec<Value>, &LockAttempt)| {
+        !attempt.locked || snapshot_rows.get(&hash_key(key)) == attempt.row.as_ref()
+    };
+    if keys.iter().zip(attempts).all(is_unchanged) {
         return Ok(vec![false; keys.len()]);
     }
     Err(locks::concurrent_update())
@@ -191,26 +200,26 @@ pub(super) async fn find_unique(
     values: &[Value],
     mode: LockMode,
 ) -> Result<Option<Row>> {
-    let order = layout.index_positions(index)?;
-    if !locks::can_be_found(&layout.table, &order, values)? {
+    let positions = layout.index_positions(index)?;
+    if !locks::can_match_row(&layout.table, &positions, values)? {
         return Ok(None);
     }
-    let link = inner.writer().await?;
-    inner.touch(layout);
+    let conn = inner.transaction_for_write().await?;
+    inner.mark_table_used(layout);
     if !inner.options.read_only {
-        acquire_value_locks(inner, &link, &ValueLockRequest::new(layout, index, &[values.to_vec()]), mode).await?;
+        acquire_value_locks(inner, &conn, &ValueLockRequest::new(layout, index, &[values.to_vec()]), mode).await?;
     }
     // A locking read sees the latest rows at every isolation level.
-    let strength = if mode == LockMode::Shared { link.flavor.share_lock_clause() } else { "FOR UPDATE" };
+    let lock_clause = if mode == LockMode::Shared { conn.flavor.share_lock_clause() } else { "FOR UPDATE" };
     let sql = format!(
         "SELECT {} FROM {} WHERE {} {}",
         layout.columns,
         layout.relation,
-        layout.equality_condition(&order),
-        if inner.options.read_only { "" } else { strength }
+        layout.equality_condition(&positions),
+        if inner.options.read_only { "" } else { lock_clause }
     );
-    let params = Params::of(order.iter().map(|at| layout.ty(*at)).zip(values))?;
-    let rows = inner.record_failure(link.query(&sql, params).await)?;
+    let params = Params::from_values(positions.iter().map(|position| layout.ty(*position)).zip(values))?;
+    let rows = inner.record_failure(conn.query(&sql, params).await)?;
     rows.into_iter().next().map(|row| decode_row(row, layout.types())).transpose()
 }
 
@@ -220,56 +229,69 @@ struct ValueLockRequest {
     index_lock: u64,
     /// True if the replica's own index is sufficient to enforce uniqueness.
     is_locally_unique: bool,
-    numbers: BTreeSet<u64>,
+    lock_ids: BTreeSet<u64>,
 }
 
 impl ValueLockRequest {
     fn new(layout: &Layout, index: Option<IndexId>, values: &[Vec<Value>]) -> Self {
-        let number = |values: &[Value]| index_columns::lock_number(&layout.table, index, values);
+        let lock_id = |values: &[Value]| index_columns::lock_id(&layout.table, index, values);
         ValueLockRequest {
-            index_lock: VALUE_LOCK_ROWS + number(&[]) % INDEX_LOCK_ROWS,
+            index_lock: VALUE_LOCK_ROWS + lock_id(&[]) % INDEX_LOCK_ROWS,
             is_locally_unique: index_columns::is_locally_unique(&layout.table, index),
-            numbers: values.iter().map(|values| number(values) % VALUE_LOCK_ROWS).collect(),
+            lock_ids: values.iter().map(|values| lock_id(values) % VALUE_LOCK_ROWS).collect(),
         }
     }
 }
 
 /// Locks the unique index values of rows that are about to be written.
-pub(super) async fn lock_unique_values(inner: &BranchInner, link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
-    for (index, order) in index_columns::unique(&layout.table)? {
-        let values: Vec<_> = locks::non_null_index_values(rows, &order).collect();
-        acquire_value_locks(inner, link, &ValueLockRequest::new(layout, index, &values), LockMode::Exclusive).await?;
+pub(super) async fn lock_unique_values(
+    inner: &BranchInner,
+    conn: &SiteConnection,
+    layout: &Layout,
+    rows: &[&Row],
+) -> Result<()> {
+    for (index, positions) in index_columns::unique_indexes(&layout.table)? {
+        let values: Vec<_> = locks::non_null_index_values(rows, &positions).collect();
+        acquire_value_locks(inner, conn, &ValueLockRequest::new(layout, index, &values), LockMode::Exclusive).await?;
     }
     Ok(())
 }
 
 async fn acquire_value_locks(
     inner: &BranchInner,
-    link: &Link,
-    wanted: &ValueLockRequest,
+    conn: &SiteConnection,
+    request: &ValueLockRequest,
     mode: LockMode,
 ) -> Result<()> {
-    let many = inner.value_locks.add_and_check_limit(wanted.numbers.len());
-    if wanted.numbers.is_empty() || (many && wanted.is_locally_unique) {
+    let is_over_limit = inner.value_locks.add_and_check_limit(request.lock_ids.len());
+    if request.lock_ids.is_empty() || (is_over_limit && request.is_locally_unique) {
         return Ok(());
     }
-    let lock_order = |mode| async move { lock_numbers(inner, link, &BTreeSet::from([wanted.index_lock]), mode).await };
-    if !wanted.is_locally_unique && inner.value_locks.lock_index(wanted.index_lock, many, lock_order).await? {
+    let lock_whole_index =
+        |mode| async move { acquire_locks(inner, conn, &BTreeSet::from([request.index_lock]), mode).await };
+    if !request.is_locally_unique
+        && inner.value_locks.lock_index(request.index_lock, is_over_limit, lock_whole_index).await?
+    {
         return Ok(());
     }
-    lock_numbers(inner, link, &wanted.numbers, mode).await
+    acquire_locks(inner, conn, &request.lock_ids, mode).await
 }
 
 /// Acquires the locks with the given IDs in ascending order, to avoid deadlocks.
-async fn lock_numbers(inner: &BranchInner, link: &Link, wanted: &BTreeSet<u64>, mode: LockMode) -> Result<()> {
+async fn acquire_locks(
+    inner: &BranchInner,
+    conn: &SiteConnection,
+    lock_ids: &BTreeSet<u64>,
+    mode: LockMode,
+) -> Result<()> {
     let sql = format!(
         "SELECT k FROM {} FORCE INDEX (PRIMARY) WHERE k IN ({}) ORDER BY k {}",
         inner.site.system.locks,
-        vec!["?"; wanted.len()].join(", "),
-        if mode == LockMode::Shared { link.flavor.share_lock_clause() } else { "FOR UPDATE" }
+        vec!["?"; lock_ids.len()].join(", "),
+        if mode == LockMode::Shared { conn.flavor.share_lock_clause() } else { "FOR UPDATE" }
     );
-    let rows = inner.record_failure(link.query(&sql, integer_params(wanted.iter().copied())).await)?;
-    if rows.len() == wanted.len() {
+    let rows = inner.record_failure(conn.query(&sql, integer_params(lock_ids.iter().copied())).await)?;
+    if rows.len() == lock_ids.len() {
         return Ok(());
     }
     let table = &inner.site.system.locks;

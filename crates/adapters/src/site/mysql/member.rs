@@ -8,9 +8,9 @@
 
 use super::connection::Flavor;
 use super::layout::{Layout, literal, quote};
-use super::link::Link;
 use super::site::SharedSite;
-use super::values::{number, string};
+use super::site_connection::SiteConnection;
+use super::values::{column_string, column_u64};
 use crate::site::member::{self, UnmetRequirement};
 use atoll_model::{ErrorKind, Result};
 use mysql_async::Row;
@@ -25,16 +25,16 @@ const VARIABLES: &str = "'read_only', 'super_read_only', 'transaction_read_only'
 struct Variables(HashMap<String, String>);
 
 impl Variables {
-    async fn fetch(link: &Link) -> Result<Self> {
-        let sql = match link.flavor {
+    async fn fetch(conn: &SiteConnection) -> Result<Self> {
+        let sql = match conn.flavor {
             Flavor::MySql => format!("SHOW GLOBAL VARIABLES WHERE Variable_name IN ({VARIABLES})"),
             Flavor::MariaDb => format!(
                 "SELECT * FROM information_schema.GLOBAL_VARIABLES WHERE VARIABLE_NAME IN ({VARIABLES}) \
                  UNION ALL SELECT * FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = 'slaves_running'"
             ),
         };
-        let rows = link.query_text(&sql).await?;
-        Ok(Variables(rows.iter().map(|row| (string(row, 0).to_lowercase(), string(row, 1))).collect()))
+        let rows = conn.query_text(&sql).await?;
+        Ok(Variables(rows.iter().map(|row| (column_string(row, 0).to_lowercase(), column_string(row, 1))).collect()))
     }
 
     /// Returns a variable's value, or an empty string if the server does not have it.
@@ -49,13 +49,13 @@ impl Variables {
 
 /// Checks that the server accepts writes, flushes commits, and does not replicate from another server.
 pub(super) async fn check_server(site: &SharedSite) -> Result<()> {
-    let link = site.control("").await?;
-    let variables = Variables::fetch(&link).await?;
-    let mut problems = replication_problems(&link, &variables).await?;
+    let conn = site.control("").await?;
+    let variables = Variables::fetch(&conn).await?;
+    let mut problems = replication_problems(&conn, &variables).await?;
     problems.extend(cluster_problems(&variables));
     problems.extend(read_only_problems(&variables));
-    problems.extend(durability_problems(link.flavor, &variables));
-    drop(link);
+    problems.extend(durability_problems(conn.flavor, &variables));
+    drop(conn);
     // Close idle connections. A session keeps its initial privileges and access mode, so it would still fail the check
     // after the administrator has fixed the problem.
     if !problems.is_empty() {
@@ -69,28 +69,30 @@ pub(super) async fn check_server(site: &SharedSite) -> Result<()> {
 
 /// Reads `max_allowed_packet`. If it has changed, the site's pools replace their connections.
 pub(super) async fn packet_limit(site: &SharedSite) -> Result<Option<usize>> {
-    let link = site.control("").await?;
-    let rows = link.query_text("SELECT @@global.max_allowed_packet").await?;
-    let limit = rows.first().and_then(|row| usize::try_from(number(row, 0)).ok());
+    let conn = site.control("").await?;
+    let rows = conn.query_text("SELECT @@global.max_allowed_packet").await?;
+    let limit = rows.first().and_then(|row| usize::try_from(column_u64(row, 0)).ok());
     if let Some(limit) = limit {
-        link.packet_limit.store(limit, Ordering::Relaxed);
+        conn.packet_limit.store(limit, Ordering::Relaxed);
     }
     Ok(limit)
 }
 
 /// Reports each replication source of the server.
-async fn replication_problems(link: &Link, variables: &Variables) -> Result<Vec<UnmetRequirement>> {
-    let sql = match link.flavor {
+async fn replication_problems(conn: &SiteConnection, variables: &Variables) -> Result<Vec<UnmetRequirement>> {
+    let sql = match conn.flavor {
         Flavor::MariaDb => "SHOW ALL REPLICAS STATUS",
         Flavor::MySql => "SHOW REPLICA STATUS",
     };
-    match (link.query_text(sql).await, link.flavor) {
+    match (conn.query_text(sql).await, conn.flavor) {
         (Ok(rows), flavor) => Ok(rows.iter().map(|row| source_problem(flavor, row)).collect()),
         (Err(error), _) if error.kind() != ErrorKind::InsufficientPrivilege => Err(error),
         (Err(_), Flavor::MariaDb) if variables.is_set("slaves_running") => {
             // Once the privilege is granted, the next check can name any remaining replication connections.
-            let statements =
-                format!("STOP ALL REPLICAS; RESET REPLICA ALL; {}", grant(link, "REPLICA MONITOR ON *.*").await?);
+            let statements = format!(
+                "STOP ALL REPLICAS; RESET REPLICA ALL; {}",
+                grant_statement(conn, "REPLICA MONITOR ON *.*").await?
+            );
             Ok(vec![UnmetRequirement::new("it replicates from another server").with_fix(statements)])
         }
         (Err(_), Flavor::MariaDb) => Ok(vec![]),
@@ -98,7 +100,7 @@ async fn replication_problems(link: &Link, variables: &Variables) -> Result<Vec<
             let problem = UnmetRequirement::new(
                 "the site's user is not permitted to check whether it replicates from another server",
             );
-            Ok(vec![problem.with_fix(grant(link, "REPLICATION CLIENT ON *.*").await?)])
+            Ok(vec![problem.with_fix(grant_statement(conn, "REPLICATION CLIENT ON *.*").await?)])
         }
     }
 }
@@ -106,8 +108,8 @@ async fn replication_problems(link: &Link, variables: &Variables) -> Result<Vec<
 fn source_problem(flavor: Flavor, row: &Row) -> UnmetRequirement {
     // Look columns up by name, because their positions differ between versions.
     let cell = |name: &str| {
-        let at = row.columns_ref().iter().position(|column| column.name_str() == name);
-        at.map(|at| string(row, at)).unwrap_or_default()
+        let position = row.columns_ref().iter().position(|column| column.name_str() == name);
+        position.map(|position| column_string(row, position)).unwrap_or_default()
     };
     let (host, port, statements) = match flavor {
         Flavor::MariaDb => {
@@ -139,7 +141,7 @@ fn cluster_problems(variables: &Variables) -> Vec<UnmetRequirement> {
 /// Reports read-only settings. `read_only` is reported even if Atoll's user can write despite it, because such a server
 /// does not list its prepared transactions.
 fn read_only_problems(variables: &Variables) -> Vec<UnmetRequirement> {
-    let all = ["super_read_only", "read_only", "transaction_read_only", "tx_read_only", "innodb_read_only"];
+    let names = ["super_read_only", "read_only", "transaction_read_only", "tx_read_only", "innodb_read_only"];
     let problem = |name: &str| {
         let problem = UnmetRequirement::new(format!("it is read-only ({name})"));
         // `innodb_read_only` cannot be changed while the server is running.
@@ -149,7 +151,7 @@ fn read_only_problems(variables: &Variables) -> Vec<UnmetRequirement> {
             fix_by_global_variable(problem, name, "OFF")
         }
     };
-    all.into_iter().filter(|name| variables.is_set(name)).map(problem).collect()
+    names.into_iter().filter(|name| variables.is_set(name)).map(problem).collect()
 }
 
 fn durability_problems(flavor: Flavor, variables: &Variables) -> Vec<UnmetRequirement> {
@@ -159,7 +161,7 @@ fn durability_problems(flavor: Flavor, variables: &Variables) -> Vec<UnmetRequir
     }
     // With a binary log, InnoDB flushes only the prepare record. Crash recovery commits a transaction only if it is in
     // the binary log.
-    let logs = [Some(REDO), variables.is_set("log_bin").then_some("sync_binlog")];
+    let flush_settings = [Some(REDO), variables.is_set("log_bin").then_some("sync_binlog")];
     let problem = |name: &str| {
         fix_by_global_variable(
             UnmetRequirement::new(format!("it does not flush its commits ({name} = {})", variables.value(name))),
@@ -167,7 +169,7 @@ fn durability_problems(flavor: Flavor, variables: &Variables) -> Vec<UnmetRequir
             "1",
         )
     };
-    logs.into_iter().flatten().filter(|name| variables.value(name) != "1").map(problem).collect()
+    flush_settings.into_iter().flatten().filter(|name| variables.value(name) != "1").map(problem).collect()
 }
 
 /// Adds a fix that sets a global variable, both now and in the configuration.
@@ -178,8 +180,9 @@ fn fix_by_global_variable(problem: UnmetRequirement, name: &str, value: &str) ->
 }
 
 /// Returns the statement that grants a privilege to Atoll's user.
-async fn grant(link: &Link, privilege: &str) -> Result<String> {
-    let account = link.query_text("SELECT CURRENT_USER()").await?.first().map(|row| string(row, 0)).unwrap_or_default();
+async fn grant_statement(conn: &SiteConnection, privilege: &str) -> Result<String> {
+    let account =
+        conn.query_text("SELECT CURRENT_USER()").await?.first().map(|row| column_string(row, 0)).unwrap_or_default();
     let (user, host) = account.rsplit_once('@').unwrap_or((&account, "%"));
     Ok(format!("GRANT {privilege} TO {}@{}", quote(user), quote(host)))
 }
@@ -187,8 +190,8 @@ async fn grant(link: &Link, privilege: &str) -> Result<String> {
 /// Checks that a table has no triggers or foreign keys. Foreign keys of tables on which the user has no privileges are
 /// not detected.
 pub(super) async fn check_table(site: &SharedSite, layout: &Layout) -> Result<()> {
-    let link = site.control("").await?;
-    let mut problems = trigger_problems(&link, layout).await?;
+    let conn = site.control("").await?;
+    let mut problems = trigger_problems(&conn, layout).await?;
     let (from, to) = (
         table_condition(layout, "TABLE_SCHEMA", "TABLE_NAME"),
         table_condition(layout, "REFERENCED_TABLE_SCHEMA", "REFERENCED_TABLE_NAME"),
@@ -197,9 +200,9 @@ pub(super) async fn check_table(site: &SharedSite, layout: &Layout) -> Result<()
         "SELECT DISTINCT TABLE_SCHEMA, TABLE_NAME, CONSTRAINT_NAME, {from} FROM information_schema.KEY_COLUMN_USAGE \
          WHERE REFERENCED_TABLE_NAME IS NOT NULL AND ({from} OR {to}) ORDER BY 1, 2, 3"
     );
-    for row in link.query_text(&sql).await? {
-        let [schema, table, name] = [0, 1, 2].map(|at| quote(&string(&row, at)));
-        let description = match number(&row, 3) {
+    for row in conn.query_text(&sql).await? {
+        let [schema, table, name] = [0, 1, 2].map(|position| quote(&column_string(&row, position)));
+        let description = match column_u64(&row, 3) {
             0 => format!("foreign key {name} of {schema}.{table} refers to it"),
             _ => format!("it has foreign key {name}"),
         };
@@ -211,26 +214,26 @@ pub(super) async fn check_table(site: &SharedSite, layout: &Layout) -> Result<()
     member::check_table_requirements(&site.name, &layout.relation, &problems)
 }
 
-async fn trigger_problems(link: &Link, layout: &Layout) -> Result<Vec<UnmetRequirement>> {
+async fn trigger_problems(conn: &SiteConnection, layout: &Layout) -> Result<Vec<UnmetRequirement>> {
     // MariaDB lists triggers to any user who may write to the table.
-    if link.flavor == Flavor::MySql && !can_list_triggers(link, layout).await? {
+    if conn.flavor == Flavor::MySql && !can_list_triggers(conn, layout).await? {
         let problem = UnmetRequirement::new("the site's user is not permitted to check whether it has triggers");
-        return Ok(vec![problem.with_fix(grant(link, &format!("TRIGGER ON {}", layout.relation)).await?)]);
+        return Ok(vec![problem.with_fix(grant_statement(conn, &format!("TRIGGER ON {}", layout.relation)).await?)]);
     }
     let sql = format!(
         "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS WHERE {} ORDER BY 1",
         table_condition(layout, "EVENT_OBJECT_SCHEMA", "EVENT_OBJECT_TABLE")
     );
     let problem = |row: &Row| {
-        let name = quote(&string(row, 0));
+        let name = quote(&column_string(row, 0));
         UnmetRequirement::new(format!("it has trigger {name}"))
             .with_fix(format!("DROP TRIGGER {}.{name}", quote(&layout.schema)))
     };
-    Ok(link.query_text(&sql).await?.iter().map(problem).collect())
+    Ok(conn.query_text(&sql).await?.iter().map(problem).collect())
 }
 
 /// Returns true if the user has been granted `TRIGGER` directly. Without it, MySQL silently lists no triggers.
-async fn can_list_triggers(link: &Link, layout: &Layout) -> Result<bool> {
+async fn can_list_triggers(conn: &SiteConnection, layout: &Layout) -> Result<bool> {
     let granted = "PRIVILEGE_TYPE = 'TRIGGER' AND REPLACE(GRANTEE, '''', '') = REPLACE(CURRENT_USER(), '''', '')";
     // Avoid a derived table. To push the condition down, MySQL would print it with quote escapes that it cannot parse
     // in the session's SQL mode.
@@ -241,17 +244,17 @@ async fn can_list_triggers(link: &Link, layout: &Layout) -> Result<bool> {
         literal(&layout.schema),
         table_condition(layout, "TABLE_SCHEMA", "TABLE_NAME")
     );
-    Ok(!link.query_text(&sql).await?.is_empty())
+    Ok(!conn.query_text(&sql).await?.is_empty())
 }
 
 /// Returns a condition that two `information_schema` columns name the table. It adds a binary comparison, because
 /// MariaDB ignores case there even if table names are case-sensitive.
 fn table_condition(layout: &Layout, schema: &str, name: &str) -> String {
-    let is = |column: &str, text: &str| {
+    let equals = |column: &str, text: &str| {
         let text = literal(text);
         format!("{column} = {text} AND (@@lower_case_table_names > 0 OR CAST({column} AS BINARY) = {text})")
     };
-    format!("({} AND {})", is(schema, &layout.schema), is(name, &layout.name))
+    format!("({} AND {})", equals(schema, &layout.schema), equals(name, &layout.name))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! Invariant: the password in the URL never appears in `Debug` output or in an error. Errors name the invalid option
 //! but do not quote the URL.
 
-use crate::site::limits::{Limits, invalid};
+use crate::site::limits::{Limits, invalid_option};
 use atoll_model::{Result, Site};
 use atoll_tls as tls;
 use mysql_async::{Opts, OptsBuilder, SslOpts};
@@ -21,7 +21,7 @@ const STATEMENT_CACHE_SIZE: usize = 256;
 /// The TCP keepalive time, which detects a peer that disappears without closing the connection.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-fn names() -> Vec<&'static str> {
+fn option_names() -> Vec<&'static str> {
     ["url", "schema"].into_iter().chain(Limits::NAMES).collect()
 }
 
@@ -29,7 +29,7 @@ fn names() -> Vec<&'static str> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Encryption {
     Never,
-    IfPossible,
+    Preferred,
     Always,
 }
 
@@ -50,21 +50,21 @@ impl MysqlOptions {
     ///
     /// # Errors
     /// `InvalidParameterValue`, naming the invalid option.
-    pub fn of(site: &Site) -> Result<Self> {
+    pub fn from_site(site: &Site) -> Result<Self> {
         Self::parse(&site.options)
     }
 
     fn parse(options: &BTreeMap<String, String>) -> Result<Self> {
-        if let Some(unknown) = options.keys().find(|name| !names().contains(&name.as_str())) {
-            return Err(invalid(format!("unrecognized site option \"{unknown}\""))
-                .hint(format!("Valid options for engine mysql are: {}.", names().join(", "))));
+        if let Some(unknown) = options.keys().find(|name| !option_names().contains(&name.as_str())) {
+            return Err(invalid_option(format!("unrecognized site option \"{unknown}\""))
+                .hint(format!("Valid options for engine mysql are: {}.", option_names().join(", "))));
         }
         let url = options.get("url").ok_or_else(|| {
-            invalid("site option \"url\" is required for engine mysql".into())
+            invalid_option("site option \"url\" is required for engine mysql".into())
                 .hint("OPTIONS (url 'mysql://user:password@host/database')")
         })?;
         let invalid_url = |reason: String| {
-            invalid(format!("site option \"url\": {reason}"))
+            invalid_option(format!("site option \"url\": {reason}"))
                 .hint("mysql://user:password@host:port/database?sslmode=require")
         };
         let (tls, rest) = tls::Options::take(url).map_err(invalid_url)?;
@@ -79,7 +79,7 @@ impl MysqlOptions {
             None => return Err(invalid_url("database name is missing".into())),
         };
         let limits = Limits::from_options(options, connect_timeout)?;
-        Ok(MysqlOptions { opts: defaults(opts), tls, encryption, schema, limits })
+        Ok(MysqlOptions { opts: with_driver_defaults(opts), tls, encryption, schema, limits })
     }
 
     /// Returns the driver options for an unencrypted connection.
@@ -92,7 +92,7 @@ impl MysqlOptions {
     /// # Errors
     /// A message that names the root certificate file if it cannot be used.
     pub(super) fn encrypted(&self) -> Result<Opts, String> {
-        Ok(OptsBuilder::from_opts(self.opts.clone()).ssl_opts(ssl(&self.tls)?).into())
+        Ok(OptsBuilder::from_opts(self.opts.clone()).ssl_opts(ssl_options(&self.tls)?).into())
     }
 
     /// Returns the host, port and database for use in messages. The result contains no secrets.
@@ -127,12 +127,12 @@ impl Url {
             Some(("mysql" | "mariadb", rest)) => format!("mysql://{rest}"),
             _ => return Err("URL must start with mysql://".into()),
         };
-        let mut parsed = Url { url: head, encryption: Encryption::IfPossible, connect_timeout: None };
+        let mut parsed = Url { url: head, encryption: Encryption::Preferred, connect_timeout: None };
         let mut separator = '?';
         for parameter in query.split('&').filter(|p| !p.is_empty()) {
             match parameter.split_once('=') {
                 Some(("sslmode", "disable")) => parsed.encryption = Encryption::Never,
-                Some(("sslmode", "prefer")) => parsed.encryption = Encryption::IfPossible,
+                Some(("sslmode", "prefer")) => parsed.encryption = Encryption::Preferred,
                 Some(("sslmode", "require")) => parsed.encryption = Encryption::Always,
                 Some(("sslmode", _)) => return Err("sslmode must be disable, prefer, require or verify-full".into()),
                 Some(("connect_timeout", seconds)) => {
@@ -153,8 +153,8 @@ impl Url {
 
 /// Builds the TLS options. `prefer` and `require` accept any certificate. `verify-full` accepts only those issued by
 /// the configured authority.
-fn ssl(tls: &tls::Options) -> Result<SslOpts, String> {
-    let own = SslOpts::default().with_disable_built_in_roots(true);
+fn ssl_options(tls: &tls::Options) -> Result<SslOpts, String> {
+    let without_builtin_roots = SslOpts::default().with_disable_built_in_roots(true);
     let root = tls.root.as_ref().filter(|_| tls.verify);
     let Some(root) = root else {
         // Keep the built-in roots: the driver cannot build a verifier without any, even if it does not use them.
@@ -162,10 +162,10 @@ fn ssl(tls: &tls::Options) -> Result<SslOpts, String> {
     };
     // Validate the file here, because the driver's error would not name it.
     tls.client_config()?;
-    Ok(own.with_root_certs(vec![PathBuf::from(root).into()]))
+    Ok(without_builtin_roots.with_root_certs(vec![PathBuf::from(root).into()]))
 }
 
-fn defaults(opts: Opts) -> Opts {
+fn with_driver_defaults(opts: Opts) -> Opts {
     OptsBuilder::from_opts(opts)
         .prefer_socket(false)
         // Count matched rows as affected, even if an update does not change them.
@@ -177,7 +177,7 @@ fn defaults(opts: Opts) -> Opts {
 
 fn schema(name: &str) -> Result<String> {
     if name.is_empty() || name.len() > MAX_IDENTIFIER_BYTES || name.contains('\0') || name.ends_with(' ') {
-        return Err(invalid(format!("site option \"schema\": {name:?} is not a valid database name")));
+        return Err(invalid_option(format!("site option \"schema\": {name:?} is not a valid database name")));
     }
     Ok(name.to_owned())
 }
@@ -196,7 +196,7 @@ mod tests {
         let options = parse(&[("url", "mysql://app:s3cret@10.0.0.7/ddbs2")])?;
         assert_eq!((options.limits.pool_size, options.schema.as_str()), (10, "ddbs2"));
         assert_eq!(options.address(), "10.0.0.7:3306/ddbs2");
-        assert_eq!(options.encryption, Encryption::IfPossible);
+        assert_eq!(options.encryption, Encryption::Preferred);
         assert!(!format!("{options:?}").contains("s3cret"));
         let options = parse(&[
             ("url", "mariadb://app@[::1]:77/d?connect_timeout=2&sslmode=require"),
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn errors_name_the_invalid_option() {
         let url = ("url", "mysql://app:s3cret@h/d");
-        for (options, named) in [
+        for (options, expected) in [
             (&[][..], "\"url\""),
             (&[url, ("colour", "red")], "\"colour\""),
             (&[url, ("pool_size", "0")], "\"pool_size\""),
@@ -225,9 +225,9 @@ mod tests {
             (&[("url", "mysql://h/d")], "user"),
             (&[("url", "mysql://app:s3cret@h")], "database"),
         ] {
-            let error = parse(options).expect_err(named);
+            let error = parse(options).expect_err(expected);
             assert_eq!(error.kind(), ErrorKind::InvalidParameterValue);
-            assert!(error.message().contains(named), "{error}");
+            assert!(error.message().contains(expected), "{error}");
             assert!(!format!("{error:?}").contains("s3cret"), "{error:?}");
         }
     }

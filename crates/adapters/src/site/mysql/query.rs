@@ -91,20 +91,26 @@ impl Statement {
     /// Returns true if the query only selects columns from all rows of one replica.
     pub(super) fn is_scan(&self) -> bool {
         let SiteQuery { sources, filter, group, having: _, outputs, order, offset, limit, batch_size: _ } = &self.query;
-        let plain = outputs.iter().all(|output| matches!(output.expr, SiteExpr::Column { .. }));
-        let cut = limit.is_some() || *offset > 0;
-        sources.len() == 1 && filter.is_empty() && group.is_none() && order.is_empty() && !cut && plain
+        let has_only_columns = outputs.iter().all(|output| matches!(output.expr, SiteExpr::Column { .. }));
+        let has_limit_or_offset = limit.is_some() || *offset > 0;
+        sources.len() == 1
+            && filter.is_empty()
+            && group.is_none()
+            && order.is_empty()
+            && !has_limit_or_offset
+            && has_only_columns
     }
 
     /// Returns the SQL text. If `with_all_columns` is true, all columns of the tables follow the result columns.
     /// `clause` is the locking clause.
-    pub(super) fn sql(&self, whole: bool, clause: &str) -> Result<String> {
+    pub(super) fn sql(&self, with_all_columns: bool, clause: &str) -> Result<String> {
         let mut writer = Writer { layouts: &self.layouts, query: &self.query, keys: vec![], use_aliases: false };
         let mut extra_columns = vec![];
-        if whole {
+        if with_all_columns {
             for (source, layout) in self.layouts.iter().enumerate() {
-                extra_columns
-                    .extend((0..layout.table.columns.len()).map(|at| format!("s{source}.{}", layout.column(at))));
+                extra_columns.extend(
+                    (0..layout.table.columns.len()).map(|position| format!("s{source}.{}", layout.column(position))),
+                );
             }
         }
         match self.query.group.as_deref() {
@@ -112,8 +118,8 @@ impl Statement {
             Some([]) => extra_columns.push("count(*)".into()),
             // HAVING may refer to grouping columns and select-list aliases, but not to expressions over other columns.
             Some(keys) if !self.query.having.is_empty() => {
-                for (at, key) in keys.iter().enumerate() {
-                    let name = format!("atoll_k{at}");
+                for (position, key) in keys.iter().enumerate() {
+                    let name = format!("atoll_k{position}");
                     extra_columns.push(format!("{} AS {name}", writer.expr(key)?));
                     writer.keys.push((key.clone(), name));
                 }
@@ -153,19 +159,20 @@ impl Writer<'_> {
     }
 
     /// Returns true if the server compares the column as Atoll does.
-    fn is_exact(&self, source: usize, position: usize) -> Result<bool> {
+    fn has_exact_comparison(&self, source: usize, position: usize) -> Result<bool> {
         let layout = self.layout(source)?;
         // The collations of an adopted table's key and index columns were verified at adoption.
-        Ok(!layout.is_collated(position) || index_columns::all(&layout.table)?.concat().contains(&position))
+        Ok(!layout.has_unknown_collation(position)
+            || index_columns::all_indexes(&layout.table)?.concat().contains(&position))
     }
 
     /// Returns true if the server treats the expression as a character string in Atoll's collation, not as a binary
     /// string.
-    fn has_characters(&self, expr: &SiteExpr) -> Result<bool> {
+    fn is_character_string(&self, expr: &SiteExpr) -> Result<bool> {
         match expr {
-            SiteExpr::Column { source, position, .. } => self.is_exact(*source, *position),
+            SiteExpr::Column { source, position, .. } => self.has_exact_comparison(*source, *position),
             SiteExpr::Value(_, Value::Text(text)) => Ok(is_quotable(text)),
-            _ => alternatives(expr).into_iter().try_fold(true, |all, e| Ok(all && self.has_characters(e)?)),
+            _ => alternatives(expr).into_iter().try_fold(true, |all, e| Ok(all && self.is_character_string(e)?)),
         }
     }
 
@@ -174,8 +181,8 @@ impl Writer<'_> {
         Ok(match expr {
             SiteExpr::Column { source, position, ty } => {
                 let layout = self.layout(*source)?;
-                let confined = if layout.adopted { None } else { index_length_limit(&layout.table, *position)? };
-                match (ty, confined) {
+                let length_limit = if layout.adopted { None } else { index_length_limit(&layout.table, *position)? };
+                match (ty, length_limit) {
                     (SqlType::Varchar(Some(n)), _) => Some(*n as usize * MAX_CHARACTER_BYTES),
                     (SqlType::Text | SqlType::Varchar(None), Some(n)) => Some(n * MAX_CHARACTER_BYTES),
                     (SqlType::Bytea, Some(n)) => Some(n),
@@ -196,8 +203,8 @@ impl Writer<'_> {
     }
 
     /// Returns true if the server uses the entire value for sorting and grouping.
-    fn is_sorted_whole(&self, expr: &SiteExpr) -> Result<bool> {
-        Ok(self.max_sort_key_bytes(expr)?.is_some_and(|weight| weight <= MAX_SORT_LENGTH))
+    fn sorts_by_entire_value(&self, expr: &SiteExpr) -> Result<bool> {
+        Ok(self.max_sort_key_bytes(expr)?.is_some_and(|bytes| bytes <= MAX_SORT_LENGTH))
     }
 
     fn may_be_null(&self, expr: &SiteExpr) -> Result<bool> {
@@ -208,10 +215,10 @@ impl Writer<'_> {
     }
 
     /// Writes a text expression as a character string, so that it is matched character by character.
-    fn characters(&self, expr: &SiteExpr) -> Result<String> {
+    fn as_character_string(&self, expr: &SiteExpr) -> Result<String> {
         let sql = self.expr(expr)?;
         // Both servers have this collation. Its padding does not affect LIKE.
-        let exact = self.has_characters(expr)?;
+        let exact = self.is_character_string(expr)?;
         Ok(if exact { sql } else { format!("CONVERT({sql} USING utf8mb4) COLLATE utf8mb4_bin") })
     }
 }
@@ -224,20 +231,22 @@ impl SqlWriter for Writer<'_> {
     }
 
     fn column(&self, source: usize, position: usize) -> Result<String> {
-        let plain = self.qualified_column(source, position)?;
+        let column_sql = self.qualified_column(source, position)?;
         let layout = self.layout(source)?;
         Ok(match layout.ty(position) {
             ty if !supports_expressions(ty) => return not_pushable(format!("an expression on type {ty}")),
             // Force an overflow error for any value other than 0 or 1.
             SqlType::Bool if layout.adopted => {
                 format!(
-                    "(CASE WHEN {plain} IN (0, 1) OR {plain} IS NULL THEN {plain} \
-                     ELSE {} + {plain} * {plain} END)",
+                    "(CASE WHEN {column_sql} IN (0, 1) OR {column_sql} IS NULL THEN {column_sql} \
+                     ELSE {} + {column_sql} * {column_sql} END)",
                     i64::MAX
                 )
             }
-            ty if types::is_text(ty) && !self.is_exact(source, position)? => format!("CAST({plain} AS BINARY)"),
-            _ => plain,
+            ty if types::is_text(ty) && !self.has_exact_comparison(source, position)? => {
+                format!("CAST({column_sql} AS BINARY)")
+            }
+            _ => column_sql,
         })
     }
 
@@ -290,13 +299,13 @@ impl SqlWriter for Writer<'_> {
     fn like(&self, value: &SiteExpr, pattern: &SiteExpr) -> Result<String> {
         match pattern {
             SiteExpr::Value(_, Value::Null) => {}
-            SiteExpr::Value(_, Value::Text(text)) if ends_escaped(text) => {
+            SiteExpr::Value(_, Value::Text(text)) if ends_with_escape(text) => {
                 return not_pushable("a pattern that ends with a backslash");
             }
             SiteExpr::Value(_, Value::Text(_)) => {}
             _ => return not_pushable("LIKE with a pattern that is not a constant"),
         }
-        Ok(format!("({} LIKE {} ESCAPE X'5C')", self.characters(value)?, self.characters(pattern)?))
+        Ok(format!("({} LIKE {} ESCAPE X'5C')", self.as_character_string(value)?, self.as_character_string(pattern)?))
     }
 
     fn arithmetic(&self, operator: Arithmetic, left: &SiteExpr, right: &SiteExpr, ty: &SqlType) -> Result<String> {
@@ -359,7 +368,7 @@ impl SqlWriter for Writer<'_> {
     }
 
     fn sort_key(&self, key: &SortKey) -> Result<String> {
-        if !self.is_sorted_whole(&key.expr)? {
+        if !self.sorts_by_entire_value(&key.expr)? {
             return not_pushable(format!("sorting by {} values of unbounded length", key.expr.ty()));
         }
         let sql = self.expr(&key.expr)?;
@@ -381,7 +390,7 @@ impl SqlWriter for Writer<'_> {
             return not_pushable("grouping by floating-point values");
         }
         let sql = self.expr(key)?;
-        Ok(if self.is_sorted_whole(key)? { sql } else { format!("sha2({sql}, 256)") })
+        Ok(if self.sorts_by_entire_value(key)? { sql } else { format!("sha2({sql}, 256)") })
     }
 
     fn having(&self, condition: &SiteExpr) -> Result<String> {
@@ -428,7 +437,7 @@ fn is_quotable(text: &str) -> bool {
 }
 
 /// Returns true if the pattern ends with an unpaired backslash.
-fn ends_escaped(pattern: &str) -> bool {
+fn ends_with_escape(pattern: &str) -> bool {
     (pattern.len() - pattern.trim_end_matches('\\').len()) % 2 == 1
 }
 
@@ -476,10 +485,10 @@ fn precision_and_scale(ty: &SqlType) -> (i32, i32) {
 /// Checks that the server can compute the product exactly.
 fn check_product(left: &SqlType, right: &SqlType) -> Result<()> {
     let words = |digits: i32| (digits + DIGITS_PER_WORD - 1) / DIGITS_PER_WORD;
-    let needed = |(precision, scale): (i32, i32)| words(precision - scale) + words(scale);
+    let words_needed = |(precision, scale): (i32, i32)| words(precision - scale) + words(scale);
     let (left, right) = (precision_and_scale(left), precision_and_scale(right));
-    let scales = left.1.min(right.1) >= 0 && left.1 + right.1 <= MAX_SCALE;
-    if scales && needed(left) + needed(right) <= MAX_DECIMAL_WORDS {
+    let is_scale_supported = left.1.min(right.1) >= 0 && left.1 + right.1 <= MAX_SCALE;
+    if is_scale_supported && words_needed(left) + words_needed(right) <= MAX_DECIMAL_WORDS {
         return Ok(());
     }
     not_pushable("multiplication at this precision")

@@ -5,13 +5,13 @@
 //! even if it was updated in between.
 //!
 //! While the transaction only reads, a statement uses one snapshot. That snapshot is retained until the statement ends
-//! and is queried for the rows being locked ([`ReadSet::view`]). Once the transaction writes, each scan has its own
+//! and is queried for the rows being locked ([`ReadSet::snapshot`]). Once the transaction writes, each scan has its own
 //! snapshot, and a hash of each key and row that the scan returned is recorded.
 //!
 //! Invariant: a row is reported as unchanged only if it equals what the statement read, or the statement did not read
 //! it. If that is unknown, the row is reported as changed.
 
-use super::link::Link;
+use super::site_connection::SiteConnection;
 use atoll_model::{Row, Value, hash_values};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(super) struct ReadSet {
     /// True if the statement has read anything.
     has_read: bool,
     /// The transaction whose snapshot the statement has read.
-    view: Option<Arc<Link>>,
+    snapshot: Option<Arc<SiteConnection>>,
     /// True if some rows were read but not recorded.
     is_incomplete: bool,
     /// The row hash by key hash, or `None` if there was no row.
@@ -57,15 +57,15 @@ pub(super) fn key_hash(fragment: atoll_model::FragmentId, key: &[Value]) -> u64 
 
 impl ReadSet {
     /// Records that the statement has read in a snapshot. `None` means that the snapshot could not be retained.
-    pub(super) fn keep_view(&mut self, view: Option<Arc<Link>>) {
+    pub(super) fn retain_snapshot(&mut self, snapshot: Option<Arc<SiteConnection>>) {
         self.has_read = true;
-        self.is_incomplete |= view.is_none();
-        self.view = view;
+        self.is_incomplete |= snapshot.is_none();
+        self.snapshot = snapshot;
     }
 
     /// Returns the retained snapshot's transaction.
-    pub(super) fn view(&self) -> Option<Arc<Link>> {
-        self.view.clone()
+    pub(super) fn snapshot(&self) -> Option<Arc<SiteConnection>> {
+        self.snapshot.clone()
     }
 
     /// Records a row that was read, or the absence of one.
@@ -88,7 +88,7 @@ impl ReadSet {
     /// Discards the records and the snapshot after a rollback, which may have undone recorded writes.
     pub(super) fn invalidate(&mut self) {
         self.rows.clear();
-        self.view = None;
+        self.snapshot = None;
         self.is_incomplete = self.has_read;
     }
 
@@ -97,7 +97,7 @@ impl ReadSet {
         match self.rows.get(&key) {
             _ if !self.has_read => PriorRead::NotRead,
             Some(row) => PriorRead::Row(*row),
-            None if self.view.is_some() => PriorRead::InSnapshot,
+            None if self.snapshot.is_some() => PriorRead::InSnapshot,
             None if self.is_incomplete => PriorRead::Unknown,
             None => PriorRead::NotRead,
         }

@@ -2,7 +2,7 @@
 //!
 //! The server has no cursors, and a connection returns one result at a time. A result is read about [`PAGE_BYTES`]
 //! bytes ahead of its consumer and occupies the connection until it ends. If another operation waits for the connection
-//! while the consumer is idle, reading continues up to [`MAX_BUFFERED`] bytes ahead. If the consumer drops the stream,
+//! while the consumer is idle, reading continues up to [`MAX_BUFFERED_BYTES`] bytes ahead. If the consumer drops the stream,
 //! the query is cancelled on the server.
 //!
 //! A query is one server statement, so it sees one snapshot at every isolation level. Later writes wait for it to end
@@ -16,11 +16,11 @@
 
 use super::branch::{BranchInner, ScanMode};
 use super::layout::Layout;
-use super::link::{Link, RowSink, WaitQueue};
 use super::query::Statement;
 use super::read_set::{key_hash, row_hash};
-use super::scan::{MAX_BUFFERED, PAGE_BYTES, check_reads_match, run_to_completion};
-use super::values::{Params, decode, decode_computed, number};
+use super::scan::{MAX_BUFFERED_BYTES, PAGE_BYTES, check_reads_match, run_to_completion};
+use super::site_connection::{RowSink, SiteConnection, WaitQueue};
+use super::values::{Params, column_u64, decode, decode_computed};
 use crate::site::columns::{self, Batch};
 use arrow_array::RecordBatch;
 use atoll_model::{Error, ErrorKind, Result, Row, hash_values};
@@ -43,32 +43,32 @@ pub(super) fn stream_query(inner: Arc<BranchInner>, statement: Statement) -> Bat
 
 async fn open(inner: Arc<BranchInner>, statement: Statement) -> Result<BatchStream> {
     let layouts: Vec<&Layout> = statement.layouts.iter().map(|layout| &**layout).collect();
-    let (link, reading) = inner.reader(&layouts).await?;
+    let (conn, scan_mode) = inner.transaction_for_read(&layouts).await?;
     if statement.types.is_empty() {
-        return count(&inner, &link, &statement).await;
+        return stream_row_count(&inner, &conn, &statement).await;
     }
     if inner.locks_reads() {
-        let seen = inner.record_failure(read_all(&link, &statement, "").await)?;
-        let locked = inner.record_failure(read_all(&link, &statement, link.flavor.share_lock_clause()).await)?;
-        inner.record_failure(check_reads_match(&seen.row_hashes, &locked.row_hashes))?;
-        return Ok(stream::iter(seen.batches.into_iter().map(Ok)).boxed());
+        let snapshot_result = inner.record_failure(read_all(&conn, &statement, "").await)?;
+        let locked = inner.record_failure(read_all(&conn, &statement, conn.flavor.share_lock_clause()).await)?;
+        inner.record_failure(check_reads_match(&snapshot_result.row_hashes, &locked.row_hashes))?;
+        return Ok(stream::iter(snapshot_result.batches.into_iter().map(Ok)).boxed());
     }
-    let whole = reading == ScanMode::SingleStatement && statement.returns_table_rows();
-    let sql = statement.sql(whole, "")?;
+    let with_all_columns = scan_mode == ScanMode::SingleStatement && statement.returns_table_rows();
+    let sql = statement.sql(with_all_columns, "")?;
     let buffer = Arc::new(ReadAheadBuffer::default());
     let mut reader = ResultReader {
         accumulator: BatchAccumulator::new(Arc::new(statement)),
-        recording_branch: whole.then(|| inner.clone()),
+        recording_branch: with_all_columns.then(|| inner.clone()),
         buffer: buffer.clone(),
-        offered: false,
-        idle_since: None,
+        has_new_batch: false,
+        consumed_at_last_timeout: None,
     };
     let end_guard = EndGuard(buffer.clone());
     tokio::spawn(async move {
-        let read = link.stream(&sql, &mut reader).await;
+        let outcome = conn.stream(&sql, &mut reader).await;
         // Release the connection before signalling the end of the result.
-        drop(link);
-        end_guard.end(read.and_then(|()| reader.finish()));
+        drop(conn);
+        end_guard.end(outcome.and_then(|()| reader.finish()));
     });
     let consumer = ResultConsumer { buffer, inner };
     Ok(stream::try_unfold(
@@ -78,14 +78,14 @@ async fn open(inner: Arc<BranchInner>, statement: Statement) -> Result<BatchStre
     .boxed())
 }
 
-async fn count(inner: &BranchInner, link: &Link, statement: &Statement) -> Result<BatchStream> {
-    let number_of_rows = async |clause: &str| {
-        let rows = link.query(&statement.sql(false, clause)?, Params::none()).await?;
-        Ok(rows.first().map_or(0, |row| usize::try_from(number(row, 0)).unwrap_or_default()))
+async fn stream_row_count(inner: &BranchInner, conn: &SiteConnection, statement: &Statement) -> Result<BatchStream> {
+    let count_rows = async |clause: &str| {
+        let rows = conn.query(&statement.sql(false, clause)?, Params::none()).await?;
+        Ok(rows.first().map_or(0, |row| usize::try_from(column_u64(row, 0)).unwrap_or_default()))
     };
-    let rows = inner.record_failure(number_of_rows("").await)?;
+    let rows = inner.record_failure(count_rows("").await)?;
     if inner.locks_reads() {
-        let locked = inner.record_failure(number_of_rows(link.flavor.share_lock_clause()).await)?;
+        let locked = inner.record_failure(count_rows(conn.flavor.share_lock_clause()).await)?;
         inner.record_failure(check_reads_match(rows, locked))?;
     }
     Ok(stream::iter(columns::zero_column_batches(statement.schema.clone(), rows, statement.batch_size())).boxed())
@@ -98,25 +98,25 @@ struct BufferedResult {
     row_hashes: Vec<u64>,
 }
 
-async fn read_all(link: &Link, statement: &Statement, clause: &str) -> Result<BufferedResult> {
+async fn read_all(conn: &SiteConnection, statement: &Statement, clause: &str) -> Result<BufferedResult> {
     let sql = statement.sql(false, clause)?;
     let mut accumulator = BatchAccumulator::new(Arc::new(statement.clone()));
-    let mut all = BufferedResult { batches: VecDeque::new(), row_hashes: vec![] };
+    let mut result = BufferedResult { batches: VecDeque::new(), row_hashes: vec![] };
     let mut bytes = 0;
-    link.for_each_row(&sql, Params::none(), &mut |wire| {
+    conn.for_each_row(&sql, Params::none(), &mut |wire| {
         let row = accumulator.decode(wire)?;
         bytes += row.iter().map(atoll_model::Value::size).sum::<usize>();
-        if bytes > MAX_BUFFERED {
-            return Err(too_large(accumulator.layout()));
+        if bytes > MAX_BUFFERED_BYTES {
+            return Err(buffer_limit_error(accumulator.layout()));
         }
-        all.row_hashes.push(hash_values(&row.iter().collect::<Vec<_>>()));
-        all.batches.extend(accumulator.push(&row)?);
+        result.row_hashes.push(hash_values(&row.iter().collect::<Vec<_>>()));
+        result.batches.extend(accumulator.push(&row)?);
         Ok(())
     })
     .await?;
-    all.batches.extend(accumulator.flush()?);
-    all.row_hashes.sort_unstable();
-    Ok(all)
+    result.batches.extend(accumulator.flush()?);
+    result.row_hashes.sort_unstable();
+    Ok(result)
 }
 
 /// Accumulates result rows into record batches.
@@ -147,15 +147,15 @@ impl BatchAccumulator {
     fn push(&mut self, row: &[atoll_model::Value]) -> Result<Option<RecordBatch>> {
         self.batch.push_values(row.iter())?;
         self.bytes += row.iter().map(atoll_model::Value::size).sum::<usize>();
-        let full = self.batch.rows() >= self.statement.batch_size() || self.bytes > PAGE_BYTES;
-        if full { self.flush() } else { Ok(None) }
+        let is_full = self.batch.rows() >= self.statement.batch_size() || self.bytes > PAGE_BYTES;
+        if is_full { self.flush() } else { Ok(None) }
     }
 
     /// Returns the rows appended since the last batch, if any.
     fn flush(&mut self) -> Result<Option<RecordBatch>> {
         let next = BatchAccumulator::new(self.statement.clone());
-        let full = std::mem::replace(self, next).batch;
-        if full.rows() == 0 { Ok(None) } else { full.finish().map(Some) }
+        let batch = std::mem::replace(self, next).batch;
+        if batch.rows() == 0 { Ok(None) } else { batch.finish().map(Some) }
     }
 }
 
@@ -184,11 +184,11 @@ struct BufferState {
 }
 
 impl ReadAheadBuffer {
-    fn offer(&self, batch: RecordBatch, layout: &Layout) -> Result<()> {
+    fn push(&self, batch: RecordBatch, layout: &Layout) -> Result<()> {
         let mut state = self.state.lock();
         state.bytes += batch.get_array_memory_size();
-        if state.bytes > MAX_BUFFERED {
-            return Err(too_large(layout));
+        if state.bytes > MAX_BUFFERED_BYTES {
+            return Err(buffer_limit_error(layout));
         }
         state.ready.push_back(batch);
         drop(state);
@@ -225,29 +225,34 @@ struct ResultReader {
     recording_branch: Option<Arc<BranchInner>>,
     buffer: Arc<ReadAheadBuffer>,
     /// True if a batch has been added since the last check for room.
-    offered: bool,
+    has_new_batch: bool,
     /// The number of consumed batches when the idle timeout last expired. The consumer is idle as long as that number
     /// is unchanged.
-    idle_since: Option<usize>,
+    consumed_at_last_timeout: Option<usize>,
 }
 
 impl ResultReader {
     fn finish(mut self) -> Result<()> {
         match self.accumulator.flush()? {
-            Some(batch) => self.buffer.offer(batch, self.accumulator.layout()),
+            Some(batch) => self.buffer.push(batch, self.accumulator.layout()),
             None => Ok(()),
         }
     }
 
     /// Records the complete table rows that follow the result columns.
-    fn record_rows(&self, inner: &BranchInner, mut whole: impl Iterator<Item = mysql_async::Value>) -> Result<()> {
+    fn record_rows(
+        &self,
+        inner: &BranchInner,
+        mut table_values: impl Iterator<Item = mysql_async::Value>,
+    ) -> Result<()> {
         for layout in &self.accumulator.statement.layouts {
-            let row = layout.types().zip(whole.by_ref()).map(|(ty, wire)| decode(ty, wire)).collect::<Result<Row>>();
+            let row =
+                layout.types().zip(table_values.by_ref()).map(|(ty, wire)| decode(ty, wire)).collect::<Result<Row>>();
             let row = row.map_err(|e| with_table_name(e, layout))?;
             let key = layout.table.key_of(&row);
             // A NULL key means that an outer join found no matching row.
             if !key.iter().any(atoll_model::Value::is_null) {
-                inner.seen.lock().record_read(key_hash(layout.fragment, &key), Some(row_hash(&row)));
+                inner.read_set.lock().record_read(key_hash(layout.fragment, &key), Some(row_hash(&row)));
             }
         }
         Ok(())
@@ -261,8 +266,8 @@ impl RowSink for ResultReader {
         }
         let row = self.accumulator.decode(row)?;
         if let Some(batch) = self.accumulator.push(&row)? {
-            self.offered = true;
-            self.buffer.offer(batch, self.accumulator.layout())?;
+            self.has_new_batch = true;
+            self.buffer.push(batch, self.accumulator.layout())?;
         }
         Ok(())
     }
@@ -274,7 +279,7 @@ impl RowSink for ResultReader {
     }
 
     async fn wait_for_room(&mut self, queue: &WaitQueue) -> bool {
-        if !std::mem::take(&mut self.offered) {
+        if !std::mem::take(&mut self.has_new_batch) {
             return true;
         }
         loop {
@@ -283,8 +288,8 @@ impl RowSink for ResultReader {
                 if state.is_abandoned {
                     return false;
                 }
-                let idle = self.idle_since == Some(state.consumed_batches);
-                if state.bytes < PAGE_BYTES || idle && queue.has_waiters() {
+                let is_idle = self.consumed_at_last_timeout == Some(state.consumed_batches);
+                if state.bytes < PAGE_BYTES || is_idle && queue.has_waiters() {
                     return true;
                 }
             }
@@ -293,7 +298,7 @@ impl RowSink for ResultReader {
                 () = self.buffer.consumed.notified() => {}
                 () = queue.waiter_added() => {}
                 () = tokio::time::sleep(CONSUMER_IDLE_TIMEOUT), if queue.has_waiters() => {
-                    self.idle_since = Some(self.buffer.state.lock().consumed_batches);
+                    self.consumed_at_last_timeout = Some(self.buffer.state.lock().consumed_batches);
                 }
             }
         }
@@ -334,12 +339,12 @@ impl Drop for ResultConsumer {
     }
 }
 
-fn too_large(layout: &Layout) -> Error {
+fn buffer_limit_error(layout: &Layout) -> Error {
     Error::new(
         ErrorKind::OutOfMemory,
         format!(
             "cannot buffer more than {} MiB of a query result from table \"{}\"",
-            MAX_BUFFERED >> 20,
+            MAX_BUFFERED_BYTES >> 20,
             layout.table.name
         ),
     )

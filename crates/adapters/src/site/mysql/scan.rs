@@ -4,7 +4,7 @@
 //! Large scans are therefore read in pages. Each page is a separate statement that starts after the previous page's
 //! last row, ordered by the scanned index and then the key. The next page is prefetched while the current one is
 //! consumed. If the next statement would see another snapshot or later writes, the rest of the scan is buffered at
-//! once, up to [`MAX_BUFFERED`] bytes.
+//! once, up to [`MAX_BUFFERED_BYTES`] bytes.
 //!
 //! Under `Serializable`, every read runs twice: in the transaction's snapshot, and with locks, which returns the latest
 //! rows and prevents changes to them.
@@ -13,9 +13,9 @@
 
 use super::branch::{BranchInner, ScanMode};
 use super::layout::Layout;
-use super::link::Link;
 use super::read_set::{key_hash, row_hash};
-use super::values::{Params, decode, decode_row, number};
+use super::site_connection::SiteConnection;
+use super::values::{Params, column_u64, decode, decode_row};
 use crate::site::columns::{self, Batch};
 use crate::site::locks::concurrent_update;
 use crate::site::predicate::{Condition, has_more_digits};
@@ -38,7 +38,7 @@ const MAX_PAGE_ROWS: usize = 65_536;
 pub(super) const PAGE_BYTES: usize = 4 << 20;
 
 /// The maximum number of bytes that a scan buffers at once.
-pub(super) const MAX_BUFFERED: usize = 256 << 20;
+pub(super) const MAX_BUFFERED_BYTES: usize = 256 << 20;
 
 /// Returns the row with the given key.
 pub(super) async fn get(inner: &Arc<BranchInner>, layout: &Layout, key: &[Value]) -> Result<Option<Row>> {
@@ -46,35 +46,35 @@ pub(super) async fn get(inner: &Arc<BranchInner>, layout: &Layout, key: &[Value]
         return Ok(None);
     }
     // No row can have a key with more digits than its column, and the server would look up a rounded value.
-    if layout.key.iter().zip(key).any(|(at, value)| has_more_digits(layout.ty(*at), value)) {
+    if layout.key.iter().zip(key).any(|(position, value)| has_more_digits(layout.ty(*position), value)) {
         return Ok(None);
     }
-    let (link, reading) = inner.reader(&[layout]).await?;
+    let (conn, scan_mode) = inner.transaction_for_read(&[layout]).await?;
     let sql =
         format!("SELECT {} FROM {} WHERE {}", layout.columns, layout.relation, layout.equality_condition(&layout.key));
-    let params = || Params::of(layout.key.iter().map(|at| layout.ty(*at)).zip(key));
-    let rows = inner.record_failure(link.query(&sql, params()?).await)?;
+    let params = || Params::from_values(layout.key.iter().map(|position| layout.ty(*position)).zip(key));
+    let rows = inner.record_failure(conn.query(&sql, params()?).await)?;
     if inner.locks_reads() {
         let locked =
-            inner.record_failure(link.query(&format!("{sql} {}", link.flavor.share_lock_clause()), params()?).await)?;
-        inner.record_failure(check_reads_match(rows.first().map(wire), locked.first().map(wire)))?;
+            inner.record_failure(conn.query(&format!("{sql} {}", conn.flavor.share_lock_clause()), params()?).await)?;
+        inner.record_failure(check_reads_match(rows.first().map(raw_values), locked.first().map(raw_values)))?;
     }
     let row = rows.into_iter().next().map(|row| decode_row(row, layout.types())).transpose();
     let row = inner.record_failure(row)?;
-    if reading == ScanMode::SingleStatement {
-        inner.seen.lock().record_read(key_hash(layout.fragment, key), row.as_ref().map(row_hash));
+    if scan_mode == ScanMode::SingleStatement {
+        inner.read_set.lock().record_read(key_hash(layout.fragment, key), row.as_ref().map(row_hash));
     }
     Ok(row)
 }
 
 /// Returns the undecoded values of a row.
-fn wire(row: &mysql_async::Row) -> Vec<Option<&mysql_async::Value>> {
-    (0..row.len()).map(|at| row.as_ref(at)).collect()
+fn raw_values(row: &mysql_async::Row) -> Vec<Option<&mysql_async::Value>> {
+    (0..row.len()).map(|position| row.as_ref(position)).collect()
 }
 
 /// Fails with a serialization error if the snapshot read and the locking read differ.
-pub(super) fn check_reads_match<T: PartialEq>(seen: T, locked: T) -> Result<()> {
-    if seen == locked { Ok(()) } else { Err(concurrent_update()) }
+pub(super) fn check_reads_match<T: PartialEq>(snapshot_read: T, locked: T) -> Result<()> {
+    if snapshot_read == locked { Ok(()) } else { Err(concurrent_update()) }
 }
 
 /// Streams the rows of a range.
@@ -98,28 +98,28 @@ struct Plan {
     types: Vec<SqlType>,
     schema: SchemaRef,
     /// The index columns followed by the remaining key columns, which makes the order total.
-    order: Vec<usize>,
+    sort_columns: Vec<usize>,
 }
 
 /// The columns that a statement fetches, and the positions of the output, sort and key columns among them.
 struct Projection {
     fetched: Vec<usize>,
-    wanted: Vec<usize>,
-    order: Vec<usize>,
-    key: Vec<usize>,
+    output_offsets: Vec<usize>,
+    sort_offsets: Vec<usize>,
+    key_offsets: Vec<usize>,
 }
 
 impl Plan {
     fn new(layout: Arc<Layout>, request: ScanRequest) -> Result<Self> {
-        let mut order = layout.index_positions(request.index)?;
-        let rest: Vec<usize> = layout.key.iter().copied().filter(|at| !order.contains(at)).collect();
-        order.extend(rest);
+        let mut sort_columns = layout.index_positions(request.index)?;
+        let rest: Vec<usize> = layout.key.iter().copied().filter(|position| !sort_columns.contains(position)).collect();
+        sort_columns.extend(rest);
         Ok(Plan {
-            types: request.columns.iter().map(|at| layout.ty(*at).clone()).collect(),
-            schema: layout.arrow(&request.columns),
+            types: request.columns.iter().map(|position| layout.ty(*position).clone()).collect(),
+            schema: layout.arrow_schema(&request.columns),
             request,
             layout,
-            order,
+            sort_columns,
         })
     }
 
@@ -129,22 +129,22 @@ impl Plan {
 
     /// Chooses the columns to fetch. If `all_columns` is true, fetches every column, as recording rows in the read set
     /// requires.
-    fn projection(&self, all: bool) -> Projection {
+    fn projection(&self, all_columns: bool) -> Projection {
         let mut fetched =
-            if all { (0..self.layout.table.columns.len()).collect() } else { self.request.columns.clone() };
-        for at in &self.order {
-            if !fetched.contains(at) {
-                fetched.push(*at);
+            if all_columns { (0..self.layout.table.columns.len()).collect() } else { self.request.columns.clone() };
+        for position in &self.sort_columns {
+            if !fetched.contains(position) {
+                fetched.push(*position);
             }
         }
         // `fetched` now contains every required column.
         let offsets = |positions: &[usize]| -> Vec<usize> {
-            positions.iter().filter_map(|at| fetched.iter().position(|f| f == at)).collect()
+            positions.iter().filter_map(|position| fetched.iter().position(|f| f == position)).collect()
         };
         Projection {
-            wanted: offsets(&self.request.columns),
-            order: offsets(&self.order),
-            key: offsets(&self.layout.key),
+            output_offsets: offsets(&self.request.columns),
+            sort_offsets: offsets(&self.sort_columns),
+            key_offsets: offsets(&self.layout.key),
             fetched,
         }
     }
@@ -159,81 +159,81 @@ impl Plan {
         range
     }
 
-    fn sql(&self, projection: &Projection, read: &FetchRequest<'_>, clause: &str) -> Result<(String, Params)> {
+    fn sql(&self, projection: &Projection, request: &FetchRequest<'_>, clause: &str) -> Result<(String, Params)> {
         let layout = &*self.layout;
-        let (condition, values) = Condition::for_range(layout, &self.order, &self.range(read.last));
+        let (condition, values) = Condition::for_range(layout, &self.sort_columns, &self.range(request.start_after));
         let direction = if self.request.reverse { " DESC" } else { "" };
-        let order = self.order.iter().map(|at| {
-            let column = layout.column(*at);
+        let order_by = self.sort_columns.iter().map(|position| {
+            let column = layout.column(*position);
             // Atoll sorts NULLs last, but the server sorts them first.
-            let nullable = !layout.table.columns[*at].not_null && !layout.key.contains(at);
+            let nullable = !layout.table.columns[*position].not_null && !layout.key.contains(position);
             let nulls = if nullable { format!("{column} IS NULL{direction}, ") } else { String::new() };
             format!("{nulls}{column}{direction}")
         });
         let sql = format!(
             "SELECT {} FROM {}{condition} ORDER BY {}{}",
-            layout.list(&projection.fetched),
+            layout.column_list(&projection.fetched),
             layout.relation,
-            order.collect::<Vec<_>>().join(", "),
-            read.limit.map(|n| format!(" LIMIT {n}")).unwrap_or_default()
+            order_by.collect::<Vec<_>>().join(", "),
+            request.limit.map(|n| format!(" LIMIT {n}")).unwrap_or_default()
         );
-        Ok((format!("{sql} {clause}"), Params::of(values.iter().map(|(ty, value)| (ty, value)))?))
+        Ok((format!("{sql} {clause}"), Params::from_values(values.iter().map(|(ty, value)| (ty, value)))?))
     }
 
     fn count_sql(&self, clause: &str) -> Result<(String, Params)> {
         let relation = &self.layout.relation;
-        let (condition, values) = Condition::for_range(&*self.layout, &self.order, &self.request.range);
+        let (condition, values) = Condition::for_range(&*self.layout, &self.sort_columns, &self.request.range);
         let sql = match self.request.limit {
             None => format!("SELECT COUNT(*) FROM {relation}{condition} {clause}"),
             Some(n) => format!("SELECT COUNT(*) FROM (SELECT 1 FROM {relation}{condition} LIMIT {n} {clause}) t"),
         };
-        Ok((sql, Params::of(values.iter().map(|(ty, value)| (ty, value)))?))
+        Ok((sql, Params::from_values(values.iter().map(|(ty, value)| (ty, value)))?))
     }
 }
 
 async fn open(inner: Arc<BranchInner>, plan: Plan) -> Result<BatchStream> {
-    let (link, reading) = inner.reader(&[&plan.layout]).await?;
+    let (conn, scan_mode) = inner.transaction_for_read(&[&plan.layout]).await?;
     if plan.request.columns.is_empty() {
-        return count(&inner, &link, plan).await;
+        return stream_row_count(&inner, &conn, plan).await;
     }
     let progress = Progress {
         ready: VecDeque::new(),
-        last: None,
+        last_sort_key: None,
         next_page_rows: plan.request.limit.unwrap_or(usize::MAX).min(FIRST_PAGE_ROWS),
         remaining: plan.request.limit,
-        done: plan.request.limit == Some(0),
+        is_done: plan.request.limit == Some(0),
         prefetch: None,
     };
-    let cursor = Arc::new(Cursor { inner, link, plan: Arc::new(plan), progress: tokio::sync::Mutex::new(progress) });
-    match reading {
-        ScanMode::SingleStatement => cursor.read_at_once().await?,
-        ScanMode::PagedUntilWrite => cursor.inner.register(&cursor),
+    let cursor = Arc::new(Cursor { inner, conn, plan: Arc::new(plan), progress: tokio::sync::Mutex::new(progress) });
+    match scan_mode {
+        ScanMode::SingleStatement => cursor.read_in_one_statement().await?,
+        ScanMode::PagedUntilWrite => cursor.inner.register_scan(&cursor),
         ScanMode::Paged => {}
     }
     Ok(stream::try_unfold(cursor, |cursor| async move { Ok(cursor.next().await?.map(|batch| (batch, cursor))) })
         .boxed())
 }
 
-async fn count(inner: &BranchInner, link: &Link, plan: Plan) -> Result<BatchStream> {
-    let rows = inner.record_failure(number_of_rows(link, &plan, "").await)?;
+async fn stream_row_count(inner: &BranchInner, conn: &SiteConnection, plan: Plan) -> Result<BatchStream> {
+    let rows = inner.record_failure(count_rows(conn, &plan, "").await)?;
     if inner.locks_reads() {
-        let locked = inner.record_failure(number_of_rows(link, &plan, link.flavor.share_lock_clause()).await)?;
+        let locked = inner.record_failure(count_rows(conn, &plan, conn.flavor.share_lock_clause()).await)?;
         inner.record_failure(check_reads_match(rows, locked))?;
     }
     let batches = columns::zero_column_batches(plan.schema, rows, plan.request.batch_size.max(1));
     Ok(stream::iter(batches).boxed())
 }
 
-async fn number_of_rows(link: &Link, plan: &Plan, clause: &str) -> Result<usize> {
+async fn count_rows(conn: &SiteConnection, plan: &Plan, clause: &str) -> Result<usize> {
     let (sql, params) = plan.count_sql(clause)?;
-    let rows = link.query(&sql, params).await?;
-    Ok(rows.first().map_or(0, |row| usize::try_from(number(row, 0)).unwrap_or_default()))
+    let rows = conn.query(&sql, params).await?;
+    Ok(rows.first().map_or(0, |row| usize::try_from(column_u64(row, 0)).unwrap_or_default()))
 }
 
 /// A paged scan.
 pub(super) struct Cursor {
     inner: Arc<BranchInner>,
-    link: Arc<Link>,
+    conn: Arc<SiteConnection>,
     plan: Arc<Plan>,
     progress: tokio::sync::Mutex<Progress>,
 }
@@ -242,12 +242,12 @@ pub(super) struct Cursor {
 struct Progress {
     ready: VecDeque<RecordBatch>,
     /// The sort key of the last row read.
-    last: Option<Vec<Value>>,
+    last_sort_key: Option<Vec<Value>>,
     /// The number of rows to request for the next page.
     next_page_rows: usize,
     /// The number of rows that the limit still allows.
     remaining: Option<usize>,
-    done: bool,
+    is_done: bool,
     prefetch: Option<JoinHandle<Result<Page>>>,
 }
 
@@ -256,7 +256,7 @@ struct Page {
     batches: VecDeque<RecordBatch>,
     rows: usize,
     bytes: usize,
-    last: Option<Vec<Value>>,
+    last_sort_key: Option<Vec<Value>>,
 }
 
 impl Cursor {
@@ -266,12 +266,12 @@ impl Cursor {
             if let Some(batch) = progress.ready.pop_front() {
                 return Ok(Some(batch));
             }
-            if progress.done {
+            if progress.is_done {
                 return Ok(None);
             }
             let page = self.next_page(&mut progress).await?;
             progress.add_page(page);
-            if !progress.done {
+            if !progress.is_done {
                 progress.prefetch = Some(tokio::spawn(self.fetch(&progress)));
             }
         }
@@ -285,64 +285,71 @@ impl Cursor {
     }
 
     fn fetch(&self, progress: &Progress) -> impl Future<Output = Result<Page>> + Send + use<> {
-        let (link, plan, last) = (self.link.clone(), self.plan.clone(), progress.last.clone());
-        let (page_rows, locked) = (progress.next_page_rows, self.inner.locks_reads());
+        let (conn, plan, last) = (self.conn.clone(), self.plan.clone(), progress.last_sort_key.clone());
+        let (page_rows, lock_rows) = (progress.next_page_rows, self.inner.locks_reads());
         async move {
-            let read = FetchRequest { last: last.as_ref(), limit: Some(page_rows), max_bytes: usize::MAX, locked };
-            fetch(&link, &plan, &read, &mut |_, _| {}).await
+            let request =
+                FetchRequest { start_after: last.as_ref(), limit: Some(page_rows), max_bytes: usize::MAX, lock_rows };
+            fetch(&conn, &plan, &request, &mut |_, _| {}).await
         }
     }
 
     /// Buffers all remaining rows. Called before a write.
-    pub(super) async fn read_to_the_end(&self) -> Result<()> {
+    pub(super) async fn buffer_remaining_rows(&self) -> Result<()> {
         let mut progress = self.progress.lock().await;
         if progress.prefetch.is_some() {
             let page = self.next_page(&mut progress).await?;
             progress.add_page(page);
         }
-        if progress.done {
+        if progress.is_done {
             return Ok(());
         }
-        let (last, left) = (progress.last.clone(), progress.remaining);
-        let locked = self.inner.locks_reads();
-        let read = FetchRequest { last: last.as_ref(), limit: left, max_bytes: MAX_BUFFERED, locked };
-        let rest = fetch(&self.link, &self.plan, &read, &mut |_, _| {}).await;
+        let (last, remaining) = (progress.last_sort_key.clone(), progress.remaining);
+        let lock_rows = self.inner.locks_reads();
+        let request =
+            FetchRequest { start_after: last.as_ref(), limit: remaining, max_bytes: MAX_BUFFERED_BYTES, lock_rows };
+        let rest = fetch(&self.conn, &self.plan, &request, &mut |_, _| {}).await;
         let rest = self.inner.record_failure(rest)?;
         progress.add_page(rest);
-        progress.done = true;
+        progress.is_done = true;
         Ok(())
     }
 
     /// Reads all rows in one statement and records them in the statement's read set.
-    async fn read_at_once(&self) -> Result<()> {
+    async fn read_in_one_statement(&self) -> Result<()> {
         let mut progress = self.progress.lock().await;
-        if progress.done {
+        if progress.is_done {
             return Ok(());
         }
         let fragment = self.plan.layout.fragment;
         let width = self.plan.layout.table.columns.len();
-        let mut remember = |key: &[Value], row: &[Value]| {
-            let number = row_hash(&row[..width].to_vec());
-            self.inner.seen.lock().record_read(key_hash(fragment, key), Some(number));
+        let mut record_row = |key: &[Value], row: &[Value]| {
+            let hash = row_hash(&row[..width].to_vec());
+            self.inner.read_set.lock().record_read(key_hash(fragment, key), Some(hash));
         };
-        let read = FetchRequest { last: None, limit: progress.remaining, max_bytes: MAX_BUFFERED, locked: false };
-        let all = fetch(&self.link, &self.plan, &read, &mut remember).await;
-        let all = self.inner.record_failure(all)?;
-        progress.add_page(all);
-        progress.done = true;
+        let request = FetchRequest {
+            start_after: None,
+            limit: progress.remaining,
+            max_bytes: MAX_BUFFERED_BYTES,
+            lock_rows: false,
+        };
+        let page = fetch(&self.conn, &self.plan, &request, &mut record_row).await;
+        let page = self.inner.record_failure(page)?;
+        progress.add_page(page);
+        progress.is_done = true;
         Ok(())
     }
 }
 
 impl Progress {
     fn add_page(&mut self, page: Page) {
-        self.remaining = self.remaining.map(|left| left.saturating_sub(page.rows));
-        self.done = page.rows < self.next_page_rows || self.remaining == Some(0);
+        self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(page.rows));
+        self.is_done = page.rows < self.next_page_rows || self.remaining == Some(0);
         if let Some(size) = page.bytes.checked_div(page.rows) {
             self.next_page_rows =
                 (PAGE_BYTES / size.max(1)).clamp(1, MAX_PAGE_ROWS).min(self.remaining.unwrap_or(usize::MAX));
         }
-        self.last = page.last.or(self.last.take());
+        self.last_sort_key = page.last_sort_key.or(self.last_sort_key.take());
         self.ready.extend(page.batches);
     }
 }
@@ -350,59 +357,60 @@ impl Progress {
 /// The parameters of one fetch.
 struct FetchRequest<'a> {
     /// The sort key after which to start.
-    last: Option<&'a Vec<Value>>,
+    start_after: Option<&'a Vec<Value>>,
     limit: Option<usize>,
     /// The maximum number of bytes, or `usize::MAX` for a page. A bounded fetch is the last one of its scan.
     max_bytes: usize,
     /// True if the rows must be locked.
-    locked: bool,
+    lock_rows: bool,
 }
 
 /// Fetches rows. In a bounded fetch, `on_row` is called with the key and all columns of each row.
 async fn fetch(
-    link: &Link,
+    conn: &SiteConnection,
     plan: &Plan,
-    read: &FetchRequest<'_>,
+    request: &FetchRequest<'_>,
     on_row: &mut (dyn FnMut(&[Value], &[Value]) + Send),
 ) -> Result<Page> {
-    let page = fetch_with_clause(link, plan, read, "", on_row).await?;
-    if read.locked {
-        let locked = fetch_with_clause(link, plan, read, link.flavor.share_lock_clause(), &mut |_, _| {}).await?;
-        check_reads_match((&page.batches, &page.last), (&locked.batches, &locked.last))?;
+    let page = fetch_with_clause(conn, plan, request, "", on_row).await?;
+    if request.lock_rows {
+        let locked = fetch_with_clause(conn, plan, request, conn.flavor.share_lock_clause(), &mut |_, _| {}).await?;
+        check_reads_match((&page.batches, &page.last_sort_key), (&locked.batches, &locked.last_sort_key))?;
     }
     Ok(page)
 }
 
 async fn fetch_with_clause(
-    link: &Link,
+    conn: &SiteConnection,
     plan: &Plan,
-    read: &FetchRequest<'_>,
+    request: &FetchRequest<'_>,
     clause: &str,
     on_row: &mut (dyn FnMut(&[Value], &[Value]) + Send),
 ) -> Result<Page> {
-    let bound = read.max_bytes;
-    let projection = plan.projection(bound < usize::MAX);
-    let (sql, params) = plan.sql(&projection, read, clause)?;
-    let types: Vec<&SqlType> = projection.fetched.iter().map(|at| plan.layout.ty(*at)).collect();
+    let max_bytes = request.max_bytes;
+    let projection = plan.projection(max_bytes < usize::MAX);
+    let (sql, params) = plan.sql(&projection, request, clause)?;
+    let types: Vec<&SqlType> = projection.fetched.iter().map(|position| plan.layout.ty(*position)).collect();
     let batch_size = plan.request.batch_size.max(1);
-    let mut page = Page { batches: VecDeque::new(), rows: 0, bytes: 0, last: None };
+    let mut page = Page { batches: VecDeque::new(), rows: 0, bytes: 0, last_sort_key: None };
     let mut batch = plan.batch();
-    let pick = |row: &[Value], offsets: &[usize]| offsets.iter().map(|at| row[*at].clone()).collect::<Vec<_>>();
-    link.for_each_row(&sql, params, &mut |wire| {
+    let pick =
+        |row: &[Value], offsets: &[usize]| offsets.iter().map(|position| row[*position].clone()).collect::<Vec<_>>();
+    conn.for_each_row(&sql, params, &mut |wire| {
         let row = wire.unwrap().into_iter().zip(&types).map(|(wire, ty)| decode(ty, wire)).collect::<Result<Row>>()?;
         page.rows += 1;
-        page.bytes += projection.wanted.iter().map(|at| row[*at].size()).sum::<usize>();
-        if page.bytes > bound {
-            return Err(too_large(plan));
+        page.bytes += projection.output_offsets.iter().map(|position| row[*position].size()).sum::<usize>();
+        if page.bytes > max_bytes {
+            return Err(buffer_limit_error(plan));
         }
-        batch.push_values(projection.wanted.iter().map(|at| &row[*at]))?;
+        batch.push_values(projection.output_offsets.iter().map(|position| &row[*position]))?;
         if batch.rows() == batch_size {
             page.batches.push_back(std::mem::replace(&mut batch, plan.batch()).finish()?);
         }
-        if bound < usize::MAX {
-            on_row(&pick(&row, &projection.key), &row);
+        if max_bytes < usize::MAX {
+            on_row(&pick(&row, &projection.key_offsets), &row);
         }
-        page.last = Some(pick(&row, &projection.order));
+        page.last_sort_key = Some(pick(&row, &projection.sort_offsets));
         Ok(())
     })
     .await
@@ -413,10 +421,10 @@ async fn fetch_with_clause(
     Ok(page)
 }
 
-fn too_large(plan: &Plan) -> Error {
+fn buffer_limit_error(plan: &Plan) -> Error {
     Error::new(
         ErrorKind::OutOfMemory,
-        format!("cannot buffer more than {} MiB of table \"{}\"", MAX_BUFFERED >> 20, plan.layout.table.name),
+        format!("cannot buffer more than {} MiB of table \"{}\"", MAX_BUFFERED_BYTES >> 20, plan.layout.table.name),
     )
     .detail("In a transaction that writes, a scan of a MySQL site must be buffered in memory.")
     .hint("Read the rows before the first write, use ISOLATION LEVEL REPEATABLE READ, or use a separate transaction.")

@@ -8,14 +8,14 @@
 
 use super::branch::MysqlBranch;
 use super::connection::{self, Flavor, Pool};
-use super::define::Leftovers;
+use super::define::PendingIndexDrops;
 use super::layout::{Layout, literal, quote, table_name};
-use super::link::{Link, TransactionKind};
 use super::options::MysqlOptions;
 use super::query::Statement;
+use super::site_connection::{SiteConnection, TransactionKind};
 use super::system::SystemTables;
-use super::values::{Params, number, string};
-use super::{adopt, introspect, marks, member};
+use super::values::{Params, column_string, column_u64};
+use super::{adopt, introspect, member, ownership_markers};
 use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
@@ -26,7 +26,7 @@ use atoll_model::{Error, ErrorKind, FragmentId, IndexId, Result, Site as Definit
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch,
-    PreparedName, Replica, Site, SiteTable, StoredMark,
+    PreparedName, Replica, Site, SiteTable, StoredOwnershipMarker,
 };
 use mysql_async::Value as Wire;
 use parking_lot::{Mutex, RwLock};
@@ -67,23 +67,23 @@ pub(super) struct SharedSite {
     pub(super) system: SystemTables,
     pub(super) options: MysqlOptions,
     owner: Option<Owner>,
-    ready: OnceCell<()>,
+    system_tables_ready: OnceCell<()>,
     clock: Clock,
     /// The prefix of this process's XIDs. A sequence number is appended to it.
     xid_prefix: String,
-    transactions: AtomicU64,
+    next_sequence_number: AtomicU64,
     /// This process's prepared transactions and their connections. The pool size bounds their number.
-    parked: Mutex<HashMap<PreparedName, Parked>>,
+    prepared_transactions: Mutex<HashMap<PreparedName, PreparedTransaction>>,
     /// The layout of each replica at the site, for the latest definition seen.
     layouts: RwLock<HashMap<FragmentId, Arc<Layout>>>,
     statistics: StatisticsCache,
 }
 
 /// A prepared transaction, its connection, and the cleanup to run when it is finished.
-struct Parked {
-    link: Arc<Link>,
+struct PreparedTransaction {
+    conn: Arc<SiteConnection>,
     xid: String,
-    leftovers: Leftovers,
+    index_drops: PendingIndexDrops,
 }
 
 /// A row of the ledger.
@@ -95,7 +95,7 @@ struct LedgerEntry {
     /// True if the row is older than [`LEDGER_RETENTION_SECONDS`].
     is_expired: bool,
     /// The time at which the row was written, in microseconds since the Unix epoch.
-    since: Option<i64>,
+    prepared_at: Option<i64>,
 }
 
 impl MysqlSite {
@@ -105,7 +105,7 @@ impl MysqlSite {
     /// # Errors
     /// `InvalidParameterValue` for invalid options.
     pub fn open(site: &Definition, participant: ParticipantId, owner: Option<Owner>) -> Result<Arc<Self>> {
-        let options = MysqlOptions::of(site)?;
+        let options = MysqlOptions::from_site(site)?;
         let name = SiteName(site.name.clone());
         let packet_limit = connection::PacketLimit::default();
         let shared = Arc::new(SharedSite {
@@ -115,12 +115,12 @@ impl MysqlSite {
             system: SystemTables::new(&options.schema),
             name,
             options,
-            ready: OnceCell::new(),
+            system_tables_ready: OnceCell::new(),
             rollbacks: PendingRollbacks::default(),
             clock: Clock::default(),
             xid_prefix: format!("atoll-{}", random_id()),
-            transactions: AtomicU64::default(),
-            parked: Mutex::default(),
+            next_sequence_number: AtomicU64::default(),
+            prepared_transactions: Mutex::default(),
             layouts: RwLock::default(),
             statistics: StatisticsCache::default(),
         });
@@ -149,37 +149,40 @@ impl SharedSite {
     }
 
     /// Returns a globally unique XID.
-    pub(super) fn fresh_xid(&self) -> String {
-        format!("{}-{}", self.xid_prefix, self.transactions.fetch_add(1, Ordering::Relaxed))
+    pub(super) fn generate_xid(&self) -> String {
+        format!("{}-{}", self.xid_prefix, self.next_sequence_number.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Returns the layout of a replica.
-    pub(super) fn layout(&self, at: &Replica) -> Result<Arc<Layout>> {
-        if let Some(layout) = self.layouts.read().get(&at.fragment)
-            && Arc::ptr_eq(&layout.table, &at.table)
+    pub(super) fn layout(&self, replica: &Replica) -> Result<Arc<Layout>> {
+        if let Some(layout) = self.layouts.read().get(&replica.fragment)
+            && Arc::ptr_eq(&layout.table, &replica.table)
         {
             return Ok(layout.clone());
         }
-        let layout = Arc::new(Layout::new(at, &self.options.schema)?);
-        self.layouts.write().insert(at.fragment, layout.clone());
+        let layout = Arc::new(Layout::new(replica, &self.options.schema)?);
+        self.layouts.write().insert(replica.fragment, layout.clone());
         Ok(layout)
     }
 
     /// Returns a control connection in autocommit mode. The `begin` commands run before its first statement.
-    pub(super) async fn control(&self, begin: &str) -> Result<Link> {
+    pub(super) async fn control(&self, begin: &str) -> Result<SiteConnection> {
         let lease = self.control.get().await?;
-        Ok(Link::begin(lease, self.name.clone(), self.control.clone(), TransactionKind::Autocommit, begin))
+        Ok(SiteConnection::begin(lease, self.name.clone(), self.control.clone(), TransactionKind::Autocommit, begin))
     }
 
     /// Creates Atoll's system tables if they do not exist.
     pub(super) async fn ensure_system_tables(&self) -> Result<()> {
-        self.ready.get_or_try_init(async || self.system.ensure(&self.control("").await?).await).await.map(|_| ())
+        self.system_tables_ready
+            .get_or_try_init(async || self.system.ensure(&self.control("").await?).await)
+            .await
+            .map(|_| ())
     }
 
     /// Returns an index name that has never been used, so that a leftover index is never mistaken for a new one.
-    pub(super) fn fresh_index(&self, index: IndexId) -> String {
-        let run = &self.xid_prefix[self.xid_prefix.len() - 12..];
-        format!("i{index}_{run}{}", self.transactions.fetch_add(1, Ordering::Relaxed))
+    pub(super) fn generate_index_name(&self, index: IndexId) -> String {
+        let process_suffix = &self.xid_prefix[self.xid_prefix.len() - 12..];
+        format!("i{index}_{process_suffix}{}", self.next_sequence_number.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Returns true if an index is registered, including when an uncommitted transaction is adding or removing its
@@ -194,10 +197,10 @@ impl SharedSite {
             fragment.0,
             literal(index)
         );
-        let link = self.control("").await?;
+        let conn = self.control("").await?;
         for level in ["READ UNCOMMITTED", "READ COMMITTED"] {
-            link.execute(&format!("SET TRANSACTION ISOLATION LEVEL {level}")).await?;
-            if !link.query_text(&sql).await?.is_empty() {
+            conn.execute(&format!("SET TRANSACTION ISOLATION LEVEL {level}")).await?;
+            if !conn.query_text(&sql).await?.is_empty() {
                 return Ok(true);
             }
         }
@@ -205,8 +208,14 @@ impl SharedSite {
     }
 
     /// Keeps a prepared transaction on its connection until it is finished.
-    pub(super) fn park(&self, name: PreparedName, link: Arc<Link>, xid: String, leftovers: Leftovers) {
-        self.parked.lock().insert(name, Parked { link, xid, leftovers });
+    pub(super) fn hold_prepared(
+        &self,
+        name: PreparedName,
+        conn: Arc<SiteConnection>,
+        xid: String,
+        index_drops: PendingIndexDrops,
+    ) {
+        self.prepared_transactions.lock().insert(name, PreparedTransaction { conn, xid, index_drops });
     }
 
     async fn fetch_statistics(&self, fragment: FragmentId) -> Result<()> {
@@ -220,36 +229,36 @@ impl SharedSite {
             literal(&name)
         );
         let rows = self.control("").await?.query_text(&sql).await?;
-        let (rows, bytes) = rows.first().map_or((0, 0), |row| (number(row, 0), number(row, 1)));
+        let (rows, bytes) = rows.first().map_or((0, 0), |row| (column_u64(row, 0), column_u64(row, 1)));
         self.statistics.update(fragment, rows, bytes);
         Ok(())
     }
 
     /// Returns the XIDs of the prepared XA transactions.
-    async fn prepared(&self, link: &Link) -> Result<HashSet<String>> {
+    async fn prepared_xids(&self, conn: &SiteConnection) -> Result<HashSet<String>> {
         // The columns are `formatID`, `gtrid_length`, `bqual_length` and `data`.
-        Ok(link.query_text("XA RECOVER").await?.iter().map(|row| string(row, 3)).collect())
+        Ok(conn.query_text("XA RECOVER").await?.iter().map(|row| column_string(row, 3)).collect())
     }
 
     /// Reads the ledger, ordered by name.
-    async fn ledger(&self, link: &Link) -> Result<Vec<LedgerEntry>> {
+    async fn read_ledger(&self, conn: &SiteConnection) -> Result<Vec<LedgerEntry>> {
         let branches = &self.system.branches;
         let sql = format!(
             "SELECT name, xid, session, made < UTC_TIMESTAMP() - INTERVAL {LEDGER_RETENTION_SECONDS} SECOND, \
              TIMESTAMPDIFF(MICROSECOND, '1970-01-01', made) FROM {branches} ORDER BY name"
         );
         // The rows of prepared transactions are not committed yet.
-        link.execute("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").await?;
-        match link.query_text(&sql).await {
+        conn.execute("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").await?;
+        match conn.query_text(&sql).await {
             Ok(rows) => {
-                let read = |row: &_| LedgerEntry {
-                    name: string(row, 0),
-                    xid: string(row, 1),
-                    session: number(row, 2),
-                    is_expired: number(row, 3) == 1,
-                    since: i64::try_from(number(row, 4)).ok(),
+                let parse_entry = |row: &_| LedgerEntry {
+                    name: column_string(row, 0),
+                    xid: column_string(row, 1),
+                    session: column_u64(row, 2),
+                    is_expired: column_u64(row, 3) == 1,
+                    prepared_at: i64::try_from(column_u64(row, 4)).ok(),
                 };
-                Ok(rows.iter().map(read).collect())
+                Ok(rows.iter().map(parse_entry).collect())
             }
             // No transaction has ever been prepared at this site.
             Err(e) if matches!(e.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => Ok(vec![]),
@@ -258,7 +267,7 @@ impl SharedSite {
     }
 
     /// Deletes the ledger rows of finished transactions.
-    async fn delete_ledger_rows(&self, link: &Link, names: &[String]) -> Result<()> {
+    async fn delete_ledger_rows(&self, conn: &SiteConnection, names: &[String]) -> Result<()> {
         for names in names.chunks(1000) {
             // A row that is still uncommitted is locked. Time out quickly and leave it for a later call.
             let sql = format!(
@@ -267,74 +276,80 @@ impl SharedSite {
                 self.system.branches,
                 names.iter().map(|name| literal(name)).collect::<Vec<_>>().join(", ")
             );
-            link.execute(&sql).await?;
+            conn.execute(&sql).await?;
         }
         Ok(())
     }
 
     /// Lists the prepared branches from the ledger, and deletes old rows of finished ones.
     async fn list_prepared_branches(&self) -> Result<Vec<PreparedBranch>> {
-        let link = self.control("").await?;
+        let conn = self.control("").await?;
         // A standby may not have replayed the primary's prepared transactions yet. It becomes writable only after it
         // has done so and is promoted.
-        if link.query_text("SELECT @@global.read_only + 0").await?.first().is_some_and(|row| number(row, 0) != 0) {
+        if conn.query_text("SELECT @@global.read_only + 0").await?.first().is_some_and(|row| column_u64(row, 0) != 0) {
             return Err(self.name.unavailable(
                 "the server is read-only and may be a standby, which cannot list prepared transactions reliably",
             ));
         }
-        let parked: Vec<PreparedName> = self.parked.lock().keys().cloned().collect();
-        let ledger = self.ledger(&link).await?;
-        let prepared = self.prepared(&link).await?;
+        let held_names: Vec<PreparedName> = self.prepared_transactions.lock().keys().cloned().collect();
+        let ledger = self.read_ledger(&conn).await?;
+        let prepared = self.prepared_xids(&conn).await?;
         let (still_prepared, ended): (Vec<_>, Vec<_>) =
             ledger.into_iter().partition(|entry| prepared.contains(&entry.xid));
-        let old: Vec<String> = ended.into_iter().filter(|entry| entry.is_expired).map(|entry| entry.name).collect();
-        if !old.is_empty()
-            && let Err(error) = self.delete_ledger_rows(&link, &old).await
+        let expired_names: Vec<String> =
+            ended.into_iter().filter(|entry| entry.is_expired).map(|entry| entry.name).collect();
+        if !expired_names.is_empty()
+            && let Err(error) = self.delete_ledger_rows(&conn, &expired_names).await
         {
             tracing::debug!(site = self.name.0, %error, "could not delete old rows from the prepared transaction ledger");
         }
         // Release the connections of transactions that another process has finished.
-        self.parked.lock().retain(|name, at| prepared.contains(&at.xid) || !parked.contains(name));
+        self.prepared_transactions
+            .lock()
+            .retain(|name, transaction| prepared.contains(&transaction.xid) || !held_names.contains(name));
         // Skip invalid names, which Atoll cannot have written.
-        let branch =
-            |entry: LedgerEntry| Some(PreparedBranch { name: PreparedName::new(entry.name).ok()?, since: entry.since });
+        let branch = |entry: LedgerEntry| {
+            Some(PreparedBranch { name: PreparedName::new(entry.name).ok()?, prepared_at: entry.prepared_at })
+        };
         Ok(still_prepared.into_iter().filter_map(branch).collect())
     }
 
     /// Returns the ids of the connections that belong to ended node incarnations.
-    async fn sessions_of(&self, link: &Link, owner: &Owner, lost: FenceTarget) -> Result<Vec<u64>> {
-        let has = |mark: String| format!("IS_USED_LOCK(CONCAT({}, ID)) = ID", literal(&mark));
-        let condition = match lost {
-            FenceTarget::Incarnation(run) => has(connection::owner_lock_prefix(&owner.marker_of(run))),
+    async fn sessions_to_fence(&self, conn: &SiteConnection, owner: &Owner, target: FenceTarget) -> Result<Vec<u64>> {
+        let holds_lock = |prefix: String| format!("IS_USED_LOCK(CONCAT({}, ID)) = ID", literal(&prefix));
+        let condition = match target {
+            FenceTarget::Incarnation(incarnation) => {
+                holds_lock(connection::owner_lock_prefix(&owner.marker_of(incarnation)))
+            }
             FenceTarget::AllOthers => {
-                let own = has(connection::owner_lock_prefix(&owner.own_marker()));
-                format!("{} AND NOT COALESCE({own}, FALSE)", has(owner.cluster_prefix()))
+                let is_own_connection = holds_lock(connection::owner_lock_prefix(&owner.own_marker()));
+                format!("{} AND NOT COALESCE({is_own_connection}, FALSE)", holds_lock(owner.cluster_prefix()))
             }
         };
-        let rows = link.query_text(&format!("SELECT ID FROM information_schema.PROCESSLIST WHERE {condition}")).await?;
-        Ok(rows.iter().map(|row| number(row, 0)).collect())
+        let rows = conn.query_text(&format!("SELECT ID FROM information_schema.PROCESSLIST WHERE {condition}")).await?;
+        Ok(rows.iter().map(|row| column_u64(row, 0)).collect())
     }
 
     /// Finishes a prepared transaction that is not on one of this process's connections.
     async fn finish_by_name(&self, name: &PreparedName, verb: &str) -> Result<FinishOutcome> {
-        let link = self.control("").await?;
+        let conn = self.control("").await?;
         for _ in 0..MAX_FINISH_ATTEMPTS {
-            let ledger = self.ledger(&link).await?;
+            let ledger = self.read_ledger(&conn).await?;
             let Some(LedgerEntry { xid, session, .. }) = ledger.into_iter().find(|entry| entry.name == name.as_str())
             else {
                 return Ok(FinishOutcome::Missing);
             };
             // Check this after reading the ledger, so that a transaction that has just finished is not listed.
-            if !self.prepared(&link).await?.contains(&xid) {
+            if !self.prepared_xids(&conn).await?.contains(&xid) {
                 return Ok(FinishOutcome::Missing);
             }
-            match link.query_text(&format!("XA {verb} {}", literal(&xid))).await {
-                Ok(_) => return Ok(FinishOutcome::Now),
+            match conn.query_text(&format!("XA {verb} {}", literal(&xid))).await {
+                Ok(_) => return Ok(FinishOutcome::Resolved),
                 Err(e) if e.kind() == ErrorKind::UndefinedObject => {}
                 Err(e) => return Err(e),
             }
             // The transaction's connection is still open. Killing it leaves the transaction prepared.
-            match link.query_text(&format!("KILL {session}")).await {
+            match conn.query_text(&format!("KILL {session}")).await {
                 Err(e) if e.kind() == ErrorKind::InsufficientPrivilege => return Err(e),
                 // The connection may already be closed.
                 _ => {}
@@ -379,7 +394,7 @@ impl Site for MysqlSite {
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        let known = self.shared.statistics.get_or_refresh(fragment, |runtime| {
+        let cached = self.shared.statistics.get_or_refresh(fragment, |runtime| {
             let shared = self.shared.clone();
             runtime.spawn(async move {
                 if let Err(error) = shared.fetch_statistics(fragment).await {
@@ -388,7 +403,7 @@ impl Site for MysqlSite {
             });
         });
         // Other clients may write to the site, so the modification count must differ on every call.
-        FragmentStatistics { modifications: self.shared.clock().0, ..known }
+        FragmentStatistics { change_version: self.shared.clock().0, ..cached }
     }
 
     fn supports_query_pushdown(&self) -> bool {
@@ -408,16 +423,16 @@ impl Site for MysqlSite {
         let schema = &self.shared.options.schema;
         // Adopted tables have other names and are never dropped. Wait only briefly for readers, because other
         // statements would queue behind the DROP.
-        let link =
+        let conn =
             self.shared.control(&format!("SET SESSION lock_wait_timeout = {PURGE_LOCK_TIMEOUT_SECONDS}")).await?;
         let table = format!("{}.{}", quote(schema), quote(&table_name(fragment)));
-        link.execute(&format!("DROP TABLE IF EXISTS {table}")).await?;
+        conn.execute(&format!("DROP TABLE IF EXISTS {table}")).await?;
         let unregister_sql = format!("DELETE FROM {} WHERE fragment = {}", self.shared.system.parts, fragment.0);
-        match link.execute(&unregister_sql).await {
+        match conn.execute(&unregister_sql).await {
             Err(e) if !matches!(e.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => return Err(e),
             // The database was emptied while this process was running. Recreate the system tables, because
             // `ensure_system_tables` checks only once.
-            Err(_) if self.shared.ready.initialized() => self.shared.system.ensure(&link).await?,
+            Err(_) if self.shared.system_tables_ready.initialized() => self.shared.system.ensure(&conn).await?,
             _ => {}
         }
         self.shared.layouts.write().remove(&fragment);
@@ -430,14 +445,15 @@ impl Site for MysqlSite {
         if system.iter().any(|name| name.eq_ignore_ascii_case(schema)) {
             return Err(Error::new(ErrorKind::InvalidSchema, format!("database \"{schema}\" is a system database")));
         }
-        let link = self.shared.control("").await?;
+        let conn = self.shared.control("").await?;
         let missing = || {
             let site = &self.shared.name.0;
             Error::new(ErrorKind::InvalidSchema, format!("database \"{schema}\" does not exist at site \"{site}\""))
         };
-        let tables = introspect::tables(&link, schema).await?.ok_or_else(missing)?;
-        let others = |table: &SiteTable| schema != self.shared.options.schema || !adopt::is_reserved_name(&table.name);
-        Ok(tables.into_iter().filter(others).collect())
+        let tables = introspect::tables(&conn, schema).await?.ok_or_else(missing)?;
+        let is_user_table =
+            |table: &SiteTable| schema != self.shared.options.schema || !adopt::is_reserved_name(&table.name);
+        Ok(tables.into_iter().filter(is_user_table).collect())
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
@@ -449,8 +465,8 @@ impl Site for MysqlSite {
     }
 
     async fn waits(&self) -> Result<Vec<(u64, u64)>> {
-        let link = self.shared.control("").await?;
-        let (waits, waiting, blocking) = match link.flavor {
+        let conn = self.shared.control("").await?;
+        let (waits, waiting, blocking) = match conn.flavor {
             Flavor::MariaDb => ("information_schema.innodb_lock_waits", "requesting_trx_id", "blocking_trx_id"),
             Flavor::MySql => (
                 "performance_schema.data_lock_waits",
@@ -463,42 +479,46 @@ impl Site for MysqlSite {
              JOIN information_schema.innodb_trx r ON r.trx_id = w.{waiting} \
              JOIN information_schema.innodb_trx b ON b.trx_id = w.{blocking}"
         );
-        let rows = link.query_text(&sql).await?;
+        let rows = conn.query_text(&sql).await?;
         // Skip blockers without a connection. They are prepared transactions, which never wait.
-        Ok(rows.iter().map(|row| (number(row, 0), number(row, 1))).filter(|(_, holds)| *holds != 0).collect())
+        Ok(rows
+            .iter()
+            .map(|row| (column_u64(row, 0), column_u64(row, 1)))
+            .filter(|(_, blocker)| *blocker != 0)
+            .collect())
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         let verb = if commit { "COMMIT" } else { "ROLLBACK" };
-        let parked = self.shared.parked.lock().remove(name);
-        let Some(Parked { link, xid, leftovers }) = parked else {
+        let held = self.shared.prepared_transactions.lock().remove(name);
+        let Some(PreparedTransaction { conn, xid, index_drops }) = held else {
             return self.shared.finish_by_name(name, verb).await;
         };
-        match link.execute(&format!("XA {verb} {}", literal(&xid))).await {
+        match conn.execute(&format!("XA {verb} {}", literal(&xid))).await {
             Ok(()) => {
-                link.mark_ended();
+                conn.mark_ended();
                 if commit {
-                    leftovers.drop_after_commit(&self.shared).await;
+                    index_drops.drop_after_commit(&self.shared).await;
                 } else {
-                    leftovers.drop_after_rollback(&self.shared).await;
+                    index_drops.drop_after_rollback(&self.shared).await;
                 }
-                Ok(FinishOutcome::Now)
+                Ok(FinishOutcome::Resolved)
             }
             // The connection is lost or unusable, so find the transaction by its name.
             Err(error) => {
                 tracing::debug!(site = self.shared.name.0, %error, "could not finish prepared transaction on its own connection");
-                drop(link);
+                drop(conn);
                 self.shared.finish_by_name(name, verb).await
             }
         }
     }
 
-    async fn read_mark(&self, name: &str) -> Result<StoredMark> {
-        self.shared.control.with_control_timeout(marks::read(&self.shared, name)).await
+    async fn read_ownership_marker(&self, name: &str) -> Result<StoredOwnershipMarker> {
+        self.shared.control.with_control_timeout(ownership_markers::read(&self.shared, name)).await
     }
 
-    async fn swap_mark(&self, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
-        self.shared.control.with_control_timeout(marks::swap(&self.shared, name, old, new)).await
+    async fn swap_ownership_marker(&self, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
+        self.shared.control.with_control_timeout(ownership_markers::swap(&self.shared, name, old, new)).await
     }
 
     async fn check_member(&self) -> Result<()> {
@@ -509,22 +529,25 @@ impl Site for MysqlSite {
         self.shared.control.with_control_timeout(member::packet_limit(&self.shared)).await
     }
 
-    async fn check_member_table(&self, at: &Replica) -> Result<()> {
-        self.shared.control.with_control_timeout(member::check_table(&self.shared, &*self.shared.layout(at)?)).await
+    async fn check_member_table(&self, replica: &Replica) -> Result<()> {
+        self.shared
+            .control
+            .with_control_timeout(member::check_table(&self.shared, &*self.shared.layout(replica)?))
+            .await
     }
 
-    async fn fence_incarnations(&self, lost: FenceTarget) -> Result<()> {
+    async fn fence_incarnations(&self, target: FenceTarget) -> Result<()> {
         let Some(owner) = &self.shared.owner else { return Ok(()) };
-        let link = self.shared.control("").await?;
+        let conn = self.shared.control("").await?;
         let kill_all = async {
             loop {
                 // A killed connection stays listed until its transaction has been rolled back.
-                let sessions = self.shared.sessions_of(&link, owner, lost).await?;
+                let sessions = self.shared.sessions_to_fence(&conn, owner, target).await?;
                 if sessions.is_empty() {
                     return Ok(());
                 }
                 for session in sessions {
-                    match link.query_text(&format!("KILL {session}")).await {
+                    match conn.query_text(&format!("KILL {session}")).await {
                         Err(error) if error.kind() == ErrorKind::InsufficientPrivilege => return Err(error),
                         // The connection may already be closed.
                         _ => {}

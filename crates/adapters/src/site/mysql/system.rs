@@ -12,7 +12,7 @@
 //! Invariant: these tables are complete before the first transaction locks or writes.
 
 use super::layout::quote;
-use super::link::Link;
+use super::site_connection::SiteConnection;
 use atoll_model::{Error, ErrorKind, Result};
 use std::time::Duration;
 
@@ -36,19 +36,19 @@ pub(super) struct SystemTables {
 
 impl SystemTables {
     pub(super) fn new(schema: &str) -> Self {
-        let of = |name: &str| format!("{}.{}", quote(schema), quote(name));
+        let qualify = |name: &str| format!("{}.{}", quote(schema), quote(name));
         SystemTables {
             schema: quote(schema),
-            branches: of("atoll_branches"),
-            locks: of("atoll_locks"),
-            parts: of("atoll_parts"),
+            branches: qualify("atoll_branches"),
+            locks: qualify("atoll_locks"),
+            parts: qualify("atoll_parts"),
         }
     }
 
     /// Creates and fills any missing system tables.
-    pub(super) async fn ensure(&self, link: &Link) -> Result<()> {
+    pub(super) async fn ensure(&self, conn: &SiteConnection) -> Result<()> {
         for attempt in 0.. {
-            let outcome = if self.is_complete(link).await? { Ok(()) } else { self.create_tables(link).await };
+            let outcome = if self.is_complete(conn).await? { Ok(()) } else { self.create_tables(conn).await };
             match outcome {
                 Err(e) if attempt < MAX_RETRIES && matches!(e.kind(), ErrorKind::Deadlock | ErrorKind::LockTimeout) => {
                     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -59,21 +59,21 @@ impl SystemTables {
         Ok(())
     }
 
-    async fn is_complete(&self, link: &Link) -> Result<bool> {
+    async fn is_complete(&self, conn: &SiteConnection) -> Result<bool> {
         // `atoll_parts` is created last.
         let sql = format!("SELECT (SELECT COUNT(*) FROM {}), (SELECT COUNT(*) FROM {})", self.locks, self.parts);
-        match link.query_text(&sql).await {
-            Ok(rows) => {
-                Ok(rows.first().is_some_and(|row| super::values::number(row, 0) == VALUE_LOCK_ROWS + INDEX_LOCK_ROWS))
-            }
+        match conn.query_text(&sql).await {
+            Ok(rows) => Ok(rows
+                .first()
+                .is_some_and(|row| super::values::column_u64(row, 0) == VALUE_LOCK_ROWS + INDEX_LOCK_ROWS)),
             Err(e) if matches!(e.kind(), ErrorKind::UndefinedTable | ErrorKind::InvalidCatalog) => Ok(false),
             Err(e) => Err(e),
         }
     }
 
-    async fn create_tables(&self, link: &Link) -> Result<()> {
+    async fn create_tables(&self, conn: &SiteConnection) -> Result<()> {
         // A user who may not create the database can still use an existing one.
-        match link.execute(&format!("CREATE DATABASE IF NOT EXISTS {}", self.schema)).await {
+        match conn.execute(&format!("CREATE DATABASE IF NOT EXISTS {}", self.schema)).await {
             Err(e) if e.kind() != ErrorKind::InsufficientPrivilege => return Err(e),
             _ => {}
         }
@@ -106,9 +106,9 @@ impl SystemTables {
                 self.parts
             ),
         ] {
-            link.execute(&command).await?;
+            conn.execute(&command).await?;
         }
-        if self.is_complete(link).await? {
+        if self.is_complete(conn).await? {
             return Ok(());
         }
         Err(Error::internal(format!("lock table {} has an unexpected number of rows", self.locks)))

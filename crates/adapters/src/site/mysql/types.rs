@@ -31,26 +31,31 @@ fn is_variable_length(ty: &SqlType) -> bool {
 }
 
 /// Returns the maximum length of each variable-length column of an index, in characters (bytes for `bytea`).
-fn length_per_column(table: &Table, order: &[usize]) -> usize {
+fn length_per_column(table: &Table, positions: &[usize]) -> usize {
     let varying: Vec<&SqlType> =
-        order.iter().map(|at| &table.columns[*at].ty).filter(|ty| is_variable_length(ty)).collect();
-    let fixed = (order.len() - varying.len()) * FIXED_COLUMN_BYTES;
-    let weight: usize = varying.iter().map(|ty| if **ty == SqlType::Bytea { 1 } else { MAX_CHARACTER_BYTES }).sum();
-    MAX_INDEX_KEY_BYTES.saturating_sub(fixed) / weight.max(1)
+        positions.iter().map(|position| &table.columns[*position].ty).filter(|ty| is_variable_length(ty)).collect();
+    let fixed = (positions.len() - varying.len()) * FIXED_COLUMN_BYTES;
+    let bytes_per_length_unit: usize =
+        varying.iter().map(|ty| if **ty == SqlType::Bytea { 1 } else { MAX_CHARACTER_BYTES }).sum();
+    MAX_INDEX_KEY_BYTES.saturating_sub(fixed) / bytes_per_length_unit.max(1)
 }
 
 /// Returns the length limit that the key and indexes impose on a column. A prefix index would suffice for a non-unique
 /// index, but the server also sorts by a prefix only.
-pub(super) fn index_length_limit(table: &Table, at: usize) -> Result<Option<usize>> {
-    let orders = index_columns::all(table)?;
-    Ok(orders.iter().filter(|order| order.contains(&at)).map(|order| length_per_column(table, order)).min())
+pub(super) fn index_length_limit(table: &Table, position: usize) -> Result<Option<usize>> {
+    let indexes = index_columns::all_indexes(table)?;
+    Ok(indexes
+        .iter()
+        .filter(|positions| positions.contains(&position))
+        .map(|positions| length_per_column(table, positions))
+        .min())
 }
 
 /// Returns the site's column type, including the collation, for the column at a position.
-pub(super) fn declared(table: &Table, at: usize, flavor: Flavor) -> Result<String> {
-    let column = &table.columns[at];
+pub(super) fn site_column_type(table: &Table, position: usize, flavor: Flavor) -> Result<String> {
+    let column = &table.columns[position];
     let length_limit = if is_variable_length(&column.ty) || matches!(column.ty, SqlType::Array(_)) {
-        index_length_limit(table, at)?
+        index_length_limit(table, position)?
     } else {
         None
     };
@@ -122,7 +127,7 @@ pub(super) struct DeclaredType {
     pub(super) precision: u64,
     pub(super) scale: u64,
     /// The number of fractional second digits.
-    pub(super) fraction: u64,
+    pub(super) fractional_digits: u64,
     /// `CHARACTER_SET_NAME`, if it has one.
     pub(super) charset: String,
 }
@@ -132,14 +137,14 @@ pub(super) fn from_site_type(column: &DeclaredType) -> Option<SqlType> {
     if column.full.contains("unsigned") {
         return None;
     }
-    let limited = || u32::try_from(column.length).ok();
+    let length = || u32::try_from(column.length).ok();
     // Six digits mean unrestricted precision. A lower precision is part of the type, because the server does not round
     // to it as Atoll does.
     let digits = || {
-        let digits = u8::try_from(column.fraction).ok().filter(|digits| *digits <= MAX_SECOND_DIGITS)?;
+        let digits = u8::try_from(column.fractional_digits).ok().filter(|digits| *digits <= MAX_SECOND_DIGITS)?;
         Some((digits < MAX_SECOND_DIGITS).then_some(digits))
     };
-    let texts = matches!(column.charset.as_str(), "utf8mb4" | "utf8mb3" | "utf8" | "ascii");
+    let is_supported_charset = matches!(column.charset.as_str(), "utf8mb4" | "utf8mb3" | "utf8" | "ascii");
     Some(match column.base.as_str() {
         "tinyint" if column.full == "tinyint(1)" => SqlType::Bool,
         "tinyint" | "smallint" => SqlType::Int2,
@@ -151,9 +156,9 @@ pub(super) fn from_site_type(column: &DeclaredType) -> Option<SqlType> {
         "decimal" if column.precision <= 38 => {
             SqlType::Numeric(Some((u8::try_from(column.precision).ok()?, i8::try_from(column.scale).ok()?)))
         }
-        "varchar" if texts => SqlType::Varchar(Some(limited()?)),
-        "char" if texts => SqlType::Char(limited()?),
-        "tinytext" | "text" | "mediumtext" | "longtext" if texts => SqlType::Text,
+        "varchar" if is_supported_charset => SqlType::Varchar(Some(length()?)),
+        "char" if is_supported_charset => SqlType::Char(length()?),
+        "tinytext" | "text" | "mediumtext" | "longtext" if is_supported_charset => SqlType::Text,
         "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob" => SqlType::Bytea,
         "date" => SqlType::Date,
         "time" => SqlType::Time(digits()?),
@@ -165,19 +170,23 @@ pub(super) fn from_site_type(column: &DeclaredType) -> Option<SqlType> {
 
 /// Returns true if a column of type `site` holds exactly the values of type `table`. `is_created_by_atoll` is false for
 /// a column of an adopted table.
-pub(super) fn is_compatible(site: &SqlType, table: &SqlType, own: bool) -> bool {
+pub(super) fn is_compatible(site: &SqlType, table: &SqlType, is_created_by_atoll: bool) -> bool {
     let scale = atoll_model::UNCONSTRAINED_SCALE;
     match (site, table) {
-        (site, table) if site.has_values_of(table) => true,
+        (site, table) if site.has_same_values_as(table) => true,
         (SqlType::Text, SqlType::Varchar(None) | SqlType::Json) => true,
         (SqlType::Numeric(Some((38, s))), SqlType::Numeric(None)) => *s == scale,
-        (SqlType::Char(36), SqlType::Uuid) => own,
+        (SqlType::Char(36), SqlType::Uuid) => is_created_by_atoll,
         (SqlType::Timestamp(digits), table @ SqlType::TimestampTz(_)) => {
-            SqlType::TimestampTz(*digits).has_values_of(table)
+            SqlType::TimestampTz(*digits).has_same_values_as(table)
         }
-        (SqlType::Text, SqlType::Jsonb | SqlType::Array(_) | SqlType::Varchar(_) | SqlType::Char(_)) => own,
-        (SqlType::Varchar(Some(43)), SqlType::Inet) | (SqlType::Varchar(Some(100)), SqlType::Interval) => own,
-        (SqlType::Varchar(_), table) => own && is_text(table),
+        (SqlType::Text, SqlType::Jsonb | SqlType::Array(_) | SqlType::Varchar(_) | SqlType::Char(_)) => {
+            is_created_by_atoll
+        }
+        (SqlType::Varchar(Some(43)), SqlType::Inet) | (SqlType::Varchar(Some(100)), SqlType::Interval) => {
+            is_created_by_atoll
+        }
+        (SqlType::Varchar(_), table) => is_created_by_atoll && is_text(table),
         _ => false,
     }
 }
@@ -193,7 +202,7 @@ mod tests {
             length,
             precision: 10,
             scale: 2,
-            fraction: 0,
+            fractional_digits: 0,
             charset: "utf8mb4".into(),
         }
     }
@@ -218,7 +227,7 @@ mod tests {
 
     #[test]
     fn fractional_second_precision_is_part_of_type() {
-        for (base, fraction, ty) in [
+        for (base, fractional_digits, ty) in [
             ("datetime", 0, SqlType::Timestamp(Some(0))),
             ("datetime", 3, SqlType::Timestamp(Some(3))),
             ("datetime", 6, SqlType::Timestamp(None)),
@@ -226,8 +235,8 @@ mod tests {
             ("time", 0, SqlType::Time(Some(0))),
             ("time", 6, SqlType::Time(None)),
         ] {
-            let column = DeclaredType { fraction, ..declared_as(base, base, 0) };
-            assert_eq!(from_site_type(&column), Some(ty), "{base} {fraction}");
+            let column = DeclaredType { fractional_digits, ..declared_as(base, base, 0) };
+            assert_eq!(from_site_type(&column), Some(ty), "{base} {fractional_digits}");
         }
     }
 

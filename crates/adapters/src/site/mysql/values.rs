@@ -26,17 +26,17 @@ impl Params {
     }
 
     /// Encodes typed values as parameters.
-    pub(super) fn of<'a>(values: impl IntoIterator<Item = (&'a SqlType, &'a Value)>) -> Result<Self> {
+    pub(super) fn from_values<'a>(values: impl IntoIterator<Item = (&'a SqlType, &'a Value)>) -> Result<Self> {
         values.into_iter().map(|(ty, value)| encode(ty, value)).collect::<Result<_>>().map(Params)
     }
 
     /// Returns an upper bound on the parameters' wire size in bytes.
     pub(super) fn size(&self) -> usize {
-        let each = self.0.iter().map(|value| match value {
+        let sizes = self.0.iter().map(|value| match value {
             Wire::Bytes(bytes) => bytes.len() + PARAMETER_OVERHEAD,
             _ => PARAMETER_OVERHEAD,
         });
-        each.sum::<usize>() + PARAMETER_OVERHEAD
+        sizes.sum::<usize>() + PARAMETER_OVERHEAD
     }
 
     /// Converts the parameters to the driver's type.
@@ -133,14 +133,14 @@ pub(super) fn decode(ty: &SqlType, wire: Wire) -> Result<Value> {
             Value::Array(text::parse_array(item, &utf8_string(bytes)?, &Zone::UTC)?)
         }
         (SqlType::Bytea, Wire::Bytes(bytes)) => Value::Bytea(bytes),
-        (SqlType::Date, Wire::Date(year, month, day, 0, 0, 0, 0)) => {
-            Value::Date(days(year, month, day)?.try_into().map_err(|_| out_of_range("the date is too large".into()))?)
-        }
+        (SqlType::Date, Wire::Date(year, month, day, 0, 0, 0, 0)) => Value::Date(
+            days_since_epoch(year, month, day)?.try_into().map_err(|_| out_of_range("the date is too large".into()))?,
+        ),
         (SqlType::Timestamp(_), Wire::Date(year, month, day, hour, minute, second, micros)) => {
-            Value::Timestamp(days(year, month, day)? * DAY + time_to_micros(hour, minute, second, micros))
+            Value::Timestamp(days_since_epoch(year, month, day)? * DAY + time_to_micros(hour, minute, second, micros))
         }
         (SqlType::TimestampTz(_), Wire::Date(year, month, day, hour, minute, second, micros)) => {
-            Value::TimestampTz(days(year, month, day)? * DAY + time_to_micros(hour, minute, second, micros))
+            Value::TimestampTz(days_since_epoch(year, month, day)? * DAY + time_to_micros(hour, minute, second, micros))
         }
         (SqlType::Time(_), Wire::Time(false, days @ 0..=1, hour, minute, second, micros)) => {
             let time = i64::from(days) * DAY + time_to_micros(hour, minute, second, micros);
@@ -161,25 +161,25 @@ pub(super) fn decode(ty: &SqlType, wire: Wire) -> Result<Value> {
 
 /// Decodes a computed value, for which the server may have chosen a different numeric type.
 pub(super) fn decode_computed(ty: &SqlType, wire: Wire) -> Result<Value> {
-    let outside = || out_of_range(format!("it does not fit in type {ty}"));
+    let overflow = || out_of_range(format!("it does not fit in type {ty}"));
     match (ty, wire) {
         (SqlType::Bool | SqlType::Int2 | SqlType::Int4 | SqlType::Int8, wire @ (Wire::UInt(_) | Wire::Bytes(_))) => {
             let number = match wire {
-                Wire::UInt(v) => i64::try_from(v).map_err(|_| outside())?,
+                Wire::UInt(v) => i64::try_from(v).map_err(|_| overflow())?,
                 // A decimal, such as the result of `sum`.
                 Wire::Bytes(bytes) => text::parse_i64(&utf8_string(bytes)?)?,
-                _ => return Err(outside()),
+                _ => return Err(overflow()),
             };
             decode_computed(ty, Wire::Int(number))
         }
-        (SqlType::Int2, Wire::Int(v)) => v.try_into().map(Value::Int2).map_err(|_| outside()),
-        (SqlType::Int4, Wire::Int(v)) => v.try_into().map(Value::Int4).map_err(|_| outside()),
+        (SqlType::Int2, Wire::Int(v)) => v.try_into().map(Value::Int2).map_err(|_| overflow()),
+        (SqlType::Int4, Wire::Int(v)) => v.try_into().map(Value::Int4).map_err(|_| overflow()),
         (SqlType::Float4, Wire::Double(v)) => match v as f32 {
             narrow if narrow.is_finite() => Ok(Value::Float4(narrow)),
-            _ => Err(outside()),
+            _ => Err(overflow()),
         },
         (SqlType::Float8, Wire::Float(v)) => Ok(Value::Float8(f64::from(v))),
-        (SqlType::Float8, Wire::Double(v)) if !v.is_finite() => Err(outside()),
+        (SqlType::Float8, Wire::Double(v)) if !v.is_finite() => Err(overflow()),
         (SqlType::Numeric(_), Wire::Int(v)) => decode(ty, Wire::Bytes(v.to_string().into_bytes())),
         (ty, wire) => decode(ty, wire),
     }
@@ -189,7 +189,7 @@ fn time_to_micros(hour: u8, minute: u8, second: u8, micros: u32) -> i64 {
     i64::from(hour) * HOUR + i64::from(minute) * MINUTE + i64::from(second) * SECOND + i64::from(micros)
 }
 
-fn days(year: u16, month: u8, day: u8) -> Result<i64> {
+fn days_since_epoch(year: u16, month: u8, day: u8) -> Result<i64> {
     if year == 0 || month == 0 || day == 0 {
         return Err(Error::new(ErrorKind::DatetimeOverflow, "date value from site has a zero year, month or day"));
     }
@@ -222,8 +222,8 @@ pub(super) fn decode_row<'a>(row: mysql_async::Row, types: impl Iterator<Item = 
 }
 
 /// Returns a column as an unsigned integer, or 0 if it is not one.
-pub(super) fn number(row: &mysql_async::Row, at: usize) -> u64 {
-    match row.as_ref(at) {
+pub(super) fn column_u64(row: &mysql_async::Row, column: usize) -> u64 {
+    match row.as_ref(column) {
         Some(Wire::Int(v)) => u64::try_from(*v).unwrap_or_default(),
         Some(Wire::UInt(v)) => *v,
         Some(Wire::Bytes(bytes)) => std::str::from_utf8(bytes).ok().and_then(|t| t.parse().ok()).unwrap_or_default(),
@@ -232,8 +232,8 @@ pub(super) fn number(row: &mysql_async::Row, at: usize) -> u64 {
 }
 
 /// Returns a column as a string, or an empty string if it is not text.
-pub(super) fn string(row: &mysql_async::Row, at: usize) -> String {
-    match row.as_ref(at) {
+pub(super) fn column_string(row: &mysql_async::Row, column: usize) -> String {
+    match row.as_ref(column) {
         Some(Wire::Bytes(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
         _ => String::new(),
     }

@@ -9,12 +9,12 @@
 
 use super::branch::BranchInner;
 use super::layout::Layout;
-use super::link::Link;
 use super::lock;
 use super::read_set::{key_hash, row_hash};
+use super::site_connection::SiteConnection;
 use super::unique_violation;
 use super::values::Params;
-use crate::site::changes::{ChunkLimits, GroupedChanges, check_affected_rows, size};
+use crate::site::changes::{ChunkLimits, GroupedChanges, check_affected_rows, row_size};
 use atoll_model::{Result, Row, SqlType, Value};
 use atoll_ports::site::RowChange;
 
@@ -33,19 +33,19 @@ pub(super) async fn apply(inner: &BranchInner, layout: &Layout, changes: Vec<Row
         return Ok(());
     }
     inner.prepare_write(&layout.table).await?;
-    let link = inner.writer().await?;
-    inner.touch(layout);
+    let conn = inner.transaction_for_write().await?;
+    inner.mark_table_used(layout);
     let grouped = GroupedChanges::group(&layout.table, &changes)?;
     let new_unique_rows = grouped.rows_with_new_unique_values();
     if !new_unique_rows.is_empty() {
-        lock::lock_unique_values(inner, &link, layout, &new_unique_rows).await?;
+        lock::lock_unique_values(inner, &conn, layout, &new_unique_rows).await?;
     }
-    inner.record_failure(write(inner, &link, layout, grouped).await)?;
+    inner.record_failure(write(inner, &conn, layout, grouped).await)?;
     record_own_writes(inner, layout, &changes);
     Ok(())
 }
 
-async fn write(inner: &BranchInner, link: &Link, layout: &Layout, grouped: GroupedChanges<'_>) -> Result<()> {
+async fn write(inner: &BranchInner, conn: &SiteConnection, layout: &Layout, grouped: GroupedChanges<'_>) -> Result<()> {
     let GroupedChanges { mut deletes, mut updates, mut inserts, .. } = grouped;
     if updates.len() >= MIN_UPDATES_TO_REPLACE && !layout.adopted {
         for (old, new) in updates.drain(..) {
@@ -57,20 +57,20 @@ async fn write(inner: &BranchInner, link: &Link, layout: &Layout, grouped: Group
     // Use half of the server's packet limit, because the sizes are estimates.
     let limits = ChunkLimits {
         rows: LIMITS.rows.min(MAX_PARAMETERS / width).max(1),
-        bytes: LIMITS.bytes.min(link.max_packet / 2),
+        bytes: LIMITS.bytes.min(conn.max_packet / 2),
     };
-    let by_key = ChunkLimits { rows: layout.max_keys_per_statement(limits.rows), ..limits };
-    for rows in by_key.chunks(&deletes, |row| size(row)) {
-        delete(link, layout, rows).await?;
+    let delete_limits = ChunkLimits { rows: layout.max_keys_per_statement(limits.rows), ..limits };
+    for rows in delete_limits.chunks(&deletes, |row| row_size(row)) {
+        delete(conn, layout, rows).await?;
     }
     for (old, new) in updates {
-        if let Err(error) = update(link, layout, old, new).await {
-            return Err(unique_violation::for_written_rows(inner, link, layout, error, &[new]).await);
+        if let Err(error) = update(conn, layout, old, new).await {
+            return Err(unique_violation::for_written_rows(inner, conn, layout, error, &[new]).await);
         }
     }
-    for rows in limits.chunks(&inserts, |row| size(row)) {
-        if let Err(error) = insert(link, layout, rows).await {
-            return Err(unique_violation::for_written_rows(inner, link, layout, error, rows).await);
+    for rows in limits.chunks(&inserts, |row| row_size(row)) {
+        if let Err(error) = insert(conn, layout, rows).await {
+            return Err(unique_violation::for_written_rows(inner, conn, layout, error, rows).await);
         }
     }
     Ok(())
@@ -78,30 +78,30 @@ async fn write(inner: &BranchInner, link: &Link, layout: &Layout, grouped: Group
 
 /// Records the statement's own writes in its read set, so that they are not mistaken for concurrent changes.
 fn record_own_writes(inner: &BranchInner, layout: &Layout, changes: &[RowChange]) {
-    let mut seen = inner.seen.lock();
+    let mut read_set = inner.read_set.lock();
     let key = |row: &Row| key_hash(layout.fragment, &layout.table.key_of(row));
     for change in changes {
         if let RowChange::Delete(old) | RowChange::Update { old, .. } = change {
-            seen.record_current(key(old), None);
+            read_set.record_current(key(old), None);
         }
     }
     for change in changes {
         if let RowChange::Insert(new) | RowChange::Update { new, .. } = change {
-            seen.record_current(key(new), Some(row_hash(new)));
+            read_set.record_current(key(new), Some(row_hash(new)));
         }
     }
 }
 
 /// Returns the types and values of the columns at the given positions.
-fn values<'a>(
+fn typed_values<'a>(
     layout: &'a Layout,
     positions: &'a [usize],
     row: &'a Row,
 ) -> impl Iterator<Item = (&'a SqlType, &'a Value)> {
-    positions.iter().map(|at| (layout.ty(*at), &row[*at]))
+    positions.iter().map(|position| (layout.ty(*position), &row[*position]))
 }
 
-async fn delete(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
+async fn delete(conn: &SiteConnection, layout: &Layout, rows: &[&Row]) -> Result<()> {
     let sql = match rows {
         [_] => format!("DELETE FROM {} WHERE {}", layout.relation, layout.equality_condition(&layout.key)),
         // The multi-table form of DELETE accepts an index hint. A table scan would block on other transactions' locks.
@@ -112,31 +112,37 @@ async fn delete(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
             layout.key_list_condition(rows.len())
         ),
     };
-    let params = Params::of(rows.iter().flat_map(|row| values(layout, &layout.key, row)))?;
-    check_affected_rows(&layout.table, link.execute_dml(&sql, params).await?, rows.len())
+    let params = Params::from_values(rows.iter().flat_map(|row| typed_values(layout, &layout.key, row)))?;
+    check_affected_rows(&layout.table, conn.execute_dml(&sql, params).await?, rows.len())
 }
 
-async fn update(link: &Link, layout: &Layout, old: &Row, new: &Row) -> Result<()> {
+async fn update(conn: &SiteConnection, layout: &Layout, old: &Row, new: &Row) -> Result<()> {
     // Send only the changed columns, to avoid rewriting large values.
-    let mut set: Vec<usize> = (0..layout.table.columns.len()).filter(|at| old[*at] != new[*at]).collect();
-    if set.is_empty() {
-        set.extend(layout.key.first());
+    let mut changed_positions: Vec<usize> =
+        (0..layout.table.columns.len()).filter(|position| old[*position] != new[*position]).collect();
+    if changed_positions.is_empty() {
+        changed_positions.extend(layout.key.first());
     }
-    let assigned: Vec<String> = set.iter().map(|at| format!("{} = ?", layout.column(*at))).collect();
+    let assignments: Vec<String> =
+        changed_positions.iter().map(|position| format!("{} = ?", layout.column(*position))).collect();
     let sql = format!(
         "UPDATE {} SET {} WHERE {}",
         layout.relation,
-        assigned.join(", "),
+        assignments.join(", "),
         layout.equality_condition(&layout.key)
     );
-    let params = Params::of(values(layout, &set, new).chain(values(layout, &layout.key, old)))?;
-    check_affected_rows(&layout.table, link.execute_dml(&sql, params).await?, 1)
+    let params = Params::from_values(typed_values(layout, &changed_positions, new).chain(typed_values(
+        layout,
+        &layout.key,
+        old,
+    )))?;
+    check_affected_rows(&layout.table, conn.execute_dml(&sql, params).await?, 1)
 }
 
-async fn insert(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
+async fn insert(conn: &SiteConnection, layout: &Layout, rows: &[&Row]) -> Result<()> {
     let row = format!("({})", vec!["?"; layout.table.columns.len()].join(", "));
     let sql =
         format!("INSERT INTO {} ({}) VALUES {}", layout.relation, layout.columns, vec![row; rows.len()].join(", "));
-    let params = Params::of(rows.iter().flat_map(|row| layout.types().zip(row.iter())))?;
-    check_affected_rows(&layout.table, link.execute_dml(&sql, params).await?, rows.len())
+    let params = Params::from_values(rows.iter().flat_map(|row| layout.types().zip(row.iter())))?;
+    check_affected_rows(&layout.table, conn.execute_dml(&sql, params).await?, rows.len())
 }

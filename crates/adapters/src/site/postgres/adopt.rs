@@ -5,13 +5,13 @@
 //! the site.
 
 use super::branch::BranchInner;
-use super::connection::Link;
+use super::connection::SiteConnection;
 use super::layout::Layout;
-use super::predicate::{parameters, typed};
+use super::predicate::{parameters, with_pg_types};
 use super::types;
 use super::values::{self, Raw};
 use crate::site::predicate::Condition;
-use crate::site::{definitions, drift};
+use crate::site::{ddl_checks, drift};
 use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::site::{Drift, Misplaced, PlacementCheck};
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ use tokio_postgres::types::Type;
 
 /// Reads a table's columns from the site's catalog. A NOT VALID not-null constraint (PostgreSQL 18) does not count as
 /// NOT NULL.
-const COLUMNS: &str = "SELECT a.attname::text, a.atttypid, a.atttypmod, format_type(a.atttypid, a.atttypmod), \
+const COLUMNS_SQL: &str = "SELECT a.attname::text, a.atttypid, a.atttypmod, format_type(a.atttypid, a.atttypmod), \
      a.attnotnull AND NOT EXISTS (SELECT FROM pg_constraint n \
      WHERE n.conrelid = a.attrelid AND n.contype = 'n' AND n.conkey = ARRAY[a.attnum] AND NOT n.convalidated), \
      a.attgenerated <> '' OR a.attidentity = 'a', COALESCE(c.collisdeterministic, true) \
@@ -40,18 +40,18 @@ struct ExistingColumn {
 }
 
 /// Checks that the site's table matches its definition.
-pub(super) async fn check(inner: &BranchInner, link: &Link, layout: &Layout) -> Result<()> {
-    let Some(first) = differences(inner, link, layout).await?.into_iter().next() else { return Ok(()) };
+pub(super) async fn check(inner: &BranchInner, conn: &SiteConnection, layout: &Layout) -> Result<()> {
+    let Some(first) = differences(inner, conn, layout).await?.into_iter().next() else { return Ok(()) };
     inner.record_failure(Err(drift::adoption_error(&layout.relation, &inner.site.name, &layout.table, first)))
 }
 
 /// Returns the differences between the site's table and its definition.
 pub(super) async fn drift(inner: &Arc<BranchInner>, layout: &Layout) -> Result<Vec<Drift>> {
-    let (link, needs_snapshot) = inner.reader().await?;
+    let (conn, needs_snapshot) = inner.transaction_for_read().await?;
     if needs_snapshot {
-        inner.record_snapshot(&link).await?;
+        inner.record_snapshot(&conn).await?;
     }
-    differences(inner, &link, layout).await
+    differences(inner, &conn, layout).await
 }
 
 /// Returns true if the columns of these tables use different collations at the site. PostgreSQL cannot compare such
@@ -59,22 +59,23 @@ pub(super) async fn drift(inner: &Arc<BranchInner>, layout: &Layout) -> Result<V
 pub(super) async fn have_different_collations(inner: &BranchInner, tables: &[Arc<Layout>]) -> Result<bool> {
     let sql = "SELECT DISTINCT attcollation FROM pg_attribute \
                WHERE attrelid = to_regclass($1) AND attnum > 0 AND attcollation <> 0";
-    let mut all = BTreeSet::<u32>::new();
+    let mut collations = BTreeSet::<u32>::new();
     for layout in tables {
-        if let Some(known) = layout.collations.get() {
-            all.extend(known);
+        if let Some(cached) = layout.collations.get() {
+            collations.extend(cached);
             continue;
         }
-        let link = Link::autocommit(&inner.site.control).await?;
-        let rows = inner.site.control.with_control_timeout(link.query(sql, &[(&layout.relation, Type::TEXT)])).await?;
-        all.extend(layout.collations.get_or_init(|| rows.iter().filter_map(|row| row.try_get(0).ok()).collect()));
+        let conn = SiteConnection::autocommit(&inner.site.control).await?;
+        let rows = inner.site.control.with_control_timeout(conn.query(sql, &[(&layout.relation, Type::TEXT)])).await?;
+        collations
+            .extend(layout.collations.get_or_init(|| rows.iter().filter_map(|row| row.try_get(0).ok()).collect()));
     }
-    Ok(all.len() > 1)
+    Ok(collations.len() > 1)
 }
 
-async fn differences(inner: &BranchInner, link: &Link, layout: &Layout) -> Result<Vec<Drift>> {
-    let rows = inner.record_failure(link.query(COLUMNS, &[(&layout.relation, Type::TEXT)]).await)?;
-    let read = |row: &tokio_postgres::Row| -> Result<ExistingColumn, tokio_postgres::Error> {
+async fn differences(inner: &BranchInner, conn: &SiteConnection, layout: &Layout) -> Result<Vec<Drift>> {
+    let rows = inner.record_failure(conn.query(COLUMNS_SQL, &[(&layout.relation, Type::TEXT)]).await)?;
+    let decode = |row: &tokio_postgres::Row| -> Result<ExistingColumn, tokio_postgres::Error> {
         let (oid, modifier): (u32, i32) = (row.try_get(1)?, row.try_get(2)?);
         Ok(ExistingColumn {
             name: row.try_get(0)?,
@@ -85,73 +86,73 @@ async fn differences(inner: &BranchInner, link: &Link, layout: &Layout) -> Resul
             is_deterministic: row.try_get(6)?,
         })
     };
-    let found: Vec<ExistingColumn> = rows
+    let site_columns: Vec<ExistingColumn> = rows
         .iter()
-        .map(read)
+        .map(decode)
         .collect::<Result<_, _>>()
         .map_err(|e| Error::internal(format!("could not decode column description from site: {e}")))?;
-    if found.is_empty() {
+    if site_columns.is_empty() {
         return Ok(vec![drift::missing_table(&layout.relation)]);
     }
-    let mut all = vec![];
-    for (at, column) in layout.table.columns.iter().enumerate() {
-        match found.iter().find(|f| f.name == column.name) {
-            None => all.push(drift::missing_column(&column.name)),
-            Some(at_site) => all.extend(column_drift(layout, at, at_site)),
+    let mut drifts = vec![];
+    for (position, column) in layout.table.columns.iter().enumerate() {
+        match site_columns.iter().find(|f| f.name == column.name) {
+            None => drifts.push(drift::missing_column(&column.name)),
+            Some(site_column) => drifts.extend(column_drift(layout, position, site_column)),
         }
     }
-    let others = found.iter().filter(|f| layout.table.position_of(&f.name).is_none());
-    all.extend(others.map(|other| drift::extra_column(&other.name)));
-    all.extend(index_drift(inner, link, layout).await?);
-    Ok(all)
+    let extra_columns = site_columns.iter().filter(|f| layout.table.position_of(&f.name).is_none());
+    drifts.extend(extra_columns.map(|other| drift::extra_column(&other.name)));
+    drifts.extend(index_drift(inner, conn, layout).await?);
+    Ok(drifts)
 }
 
 /// Compares the column at `position` with its definition.
-fn column_drift(layout: &Layout, at: usize, found: &ExistingColumn) -> Option<Drift> {
-    let column = &layout.table.columns[at];
-    if !found.ty.as_ref().is_some_and(|ty| types::is_compatible(ty, &column.ty)) {
-        return Some(drift::type_mismatch(column, &found.type_name));
+fn column_drift(layout: &Layout, position: usize, site_column: &ExistingColumn) -> Option<Drift> {
+    let column = &layout.table.columns[position];
+    if !site_column.ty.as_ref().is_some_and(|ty| types::is_compatible(ty, &column.ty)) {
+        return Some(drift::type_mismatch(column, &site_column.type_name));
     }
-    if column.not_null && !found.not_null {
+    if column.not_null && !site_column.not_null {
         return Some(drift::column_mismatch(&column.name, "may be NULL."));
     }
-    if !layout.adopted && found.not_null && !column.not_null && !layout.key.contains(&at) {
+    if !layout.adopted && site_column.not_null && !column.not_null && !layout.key.contains(&position) {
         return Some(drift::column_mismatch(&column.name, "does not allow NULL."));
     }
-    if found.is_generated {
+    if site_column.is_generated {
         return Some(drift::column_mismatch(&column.name, "is generated by the site and cannot be written."));
     }
-    (!found.is_deterministic).then(|| {
-        drift::comparison_mismatch(layout.key.contains(&at), &column.name, "has a nondeterministic collation.")
+    (!site_column.is_deterministic).then(|| {
+        drift::comparison_mismatch(layout.key.contains(&position), &column.name, "has a nondeterministic collation.")
     })
 }
 
 /// Reports indexes that are missing at the site. The key and unique indexes are always required. The others are
 /// required only in tables that Atoll created.
-async fn index_drift(inner: &BranchInner, link: &Link, layout: &Layout) -> Result<Vec<Drift>> {
+async fn index_drift(inner: &BranchInner, conn: &SiteConnection, layout: &Layout) -> Result<Vec<Drift>> {
     let sql = "SELECT i.indisunique AND i.indimmediate, \
                ARRAY(SELECT a.attname::text FROM unnest(i.indkey) WITH ORDINALITY AS n(attnum, at) \
                      JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = n.attnum ORDER BY n.at) \
                FROM pg_index i WHERE i.indrelid = to_regclass($1) AND i.indisvalid \
                AND i.indpred IS NULL AND i.indexprs IS NULL AND i.indnkeyatts = i.indnatts";
-    let rows = inner.record_failure(link.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
-    let read = |row: &tokio_postgres::Row| Some((row.try_get(0).ok()?, row.try_get(1).ok()?));
+    let rows = inner.record_failure(conn.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
+    let decode = |row: &tokio_postgres::Row| Some((row.try_get(0).ok()?, row.try_get(1).ok()?));
     drift::missing_indexes(
         &layout.table,
         !layout.adopted,
-        &rows.iter().filter_map(read).collect::<Vec<_>>(),
+        &rows.iter().filter_map(decode).collect::<Vec<_>>(),
         |column| column.name.clone(),
     )
 }
 
 /// Checks that a table can be adopted and matches its definition.
 pub(super) async fn inspect(inner: &Arc<BranchInner>, layout: &Layout) -> Result<()> {
-    let (link, needs_snapshot) = inner.reader().await?;
+    let (conn, needs_snapshot) = inner.transaction_for_read().await?;
     if needs_snapshot {
-        inner.record_snapshot(&link).await?;
+        inner.record_snapshot(&conn).await?;
     }
     let sql = "SELECT relkind IN ('r', 'p') AND relpersistence <> 't' FROM pg_class WHERE oid = to_regclass($1)";
-    let rows = inner.record_failure(link.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
+    let rows = inner.record_failure(conn.query(sql, &[(&layout.relation, Type::TEXT)]).await)?;
     let is_permanent_table = rows.first().is_none_or(|row| row.try_get(0).unwrap_or(false));
     if layout.schema == inner.site.own_schema() || !is_permanent_table {
         let reason = if is_permanent_table {
@@ -159,49 +160,52 @@ pub(super) async fn inspect(inner: &Arc<BranchInner>, layout: &Layout) -> Result
         } else {
             "Only ordinary and partitioned tables that are not temporary can be adopted."
         };
-        return inner.record_failure(Err(definitions::not_adoptable(&layout.relation, &inner.site.name, reason)));
+        return inner.record_failure(Err(ddl_checks::not_adoptable(&layout.relation, &inner.site.name, reason)));
     }
-    check(inner, &link, layout).await
+    check(inner, &conn, layout).await
 }
 
 /// Counts the rows that do not belong to the fragment, and returns one as an example.
 pub(super) async fn misplaced(inner: &Arc<BranchInner>, layout: &Layout) -> Result<PlacementCheck> {
-    let Some((belongs, values)) = Condition::for_fragment(layout, layout.fragment) else {
+    let Some((bounds_condition, values)) = Condition::for_fragment(layout, layout.fragment) else {
         return Ok(PlacementCheck::Unknown);
     };
-    let (link, needs_snapshot) = inner.reader().await?;
+    let (conn, needs_snapshot) = inner.transaction_for_read().await?;
     if needs_snapshot {
-        inner.record_snapshot(&link).await?;
+        inner.record_snapshot(&conn).await?;
     }
     let fragmentation_key = layout.table.fragmentation_positions();
-    let shown: String =
-        layout.key.iter().chain(&fragmentation_key).map(|at| format!(", {}", layout.column(*at))).collect();
-    let sql = format!("SELECT count(*) OVER (){shown} FROM {} WHERE ({belongs}) IS NOT TRUE LIMIT 1", layout.relation);
-    let rows = inner.record_table_failure(layout, link.query(&sql, &typed(&parameters(&values))).await)?;
-    let Some(row) = rows.first() else { return Ok(PlacementCheck::All) };
+    let selected_columns: String =
+        layout.key.iter().chain(&fragmentation_key).map(|position| format!(", {}", layout.column(*position))).collect();
+    let sql = format!(
+        "SELECT count(*) OVER (){selected_columns} FROM {} WHERE ({bounds_condition}) IS NOT TRUE LIMIT 1",
+        layout.relation
+    );
+    let rows = inner.record_table_failure(layout, conn.query(&sql, &with_pg_types(&parameters(&values))).await)?;
+    let Some(row) = rows.first() else { return Ok(PlacementCheck::AllPlaced) };
     let decode_error = |e: tokio_postgres::Error| Error::internal(format!("could not decode row from site: {e}"));
     let count: i64 = row.try_get(0).map_err(decode_error)?;
-    let read = |from: usize, columns: &[usize]| -> Result<Vec<Value>> {
+    let decode = |from: usize, columns: &[usize]| -> Result<Vec<Value>> {
         let columns = columns.iter().enumerate();
         columns
-            .map(|(n, at)| match row.try_get::<_, Raw<'_>>(from + n).map_err(decode_error)? {
-                Raw(Some(bytes)) => values::decode(layout.ty(*at), bytes),
+            .map(|(n, position)| match row.try_get::<_, Raw<'_>>(from + n).map_err(decode_error)? {
+                Raw(Some(bytes)) => values::decode(layout.ty(*position), bytes),
                 Raw(None) => Ok(Value::Null),
             })
             .collect()
     };
-    Ok(PlacementCheck::AllBut(Misplaced {
+    Ok(PlacementCheck::SomeMisplaced(Misplaced {
         rows: u64::try_from(count).unwrap_or_default(),
-        key: read(1, &layout.key)?,
-        place: read(1 + layout.key.len(), &fragmentation_key)?,
+        key: decode(1, &layout.key)?,
+        fragmentation_key: decode(1 + layout.key.len(), &fragmentation_key)?,
     }))
 }
 
 /// Deletes all rows. Unlike the server's TRUNCATE, this leaves the rows visible to older snapshots and does not wait
 /// for readers.
 pub(super) async fn clear(inner: &Arc<BranchInner>, layout: &Layout) -> Result<()> {
-    let link = inner.writer().await?;
+    let conn = inner.transaction_for_write().await?;
     inner.prepare_write(&layout.table)?;
-    let outcome = link.execute(&format!("DELETE FROM {}", layout.relation)).await;
+    let outcome = conn.execute(&format!("DELETE FROM {}", layout.relation)).await;
     inner.record_table_failure(layout, outcome)
 }

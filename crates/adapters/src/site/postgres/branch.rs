@@ -11,7 +11,7 @@
 //! Invariants: a read transaction never locks or writes, so it can be abandoned at any time or left to unfinished
 //! scans. A savepoint reaches the server no later than the next statement, so a rollback to it is always possible.
 
-use super::connection::Link;
+use super::connection::SiteConnection;
 use super::error::with_user_names;
 use super::last_write::LastWriteCache;
 use super::layout::Layout;
@@ -20,7 +20,7 @@ use super::site::SharedSite;
 use super::snapshot::Snapshot;
 use super::values::Raw;
 use super::{adopt, define, digest, lock, scan, values, write};
-use crate::site::branch::{Phase, SavepointRollback, State, check_writable, lost_commit};
+use crate::site::branch::{Phase, SavepointRollback, State, check_writable, commit_outcome_unknown};
 use crate::site::locks::ValueLocks;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
@@ -40,16 +40,16 @@ use std::sync::Arc;
 pub(super) enum ReadSnapshot {
     /// The statement has read nothing.
     #[default]
-    Nothing,
+    NotRead,
     /// The statement has started reading, and its snapshot is being fetched.
     Unknown,
     /// The oldest snapshot in which the statement may have read.
-    Since(Snapshot),
+    Oldest(Snapshot),
 }
 
 /// The PostgreSQL-specific state of a branch's reads.
 #[derive(Default)]
-struct Reads {
+struct ReadState {
     read_snapshot: ReadSnapshot,
     /// The number of rollbacks to a savepoint so far. Each closes the cursors that were opened after its savepoint.
     savepoint_rollbacks: u64,
@@ -59,13 +59,13 @@ struct Reads {
 pub(super) struct BranchInner {
     pub(super) site: Arc<SharedSite>,
     pub(super) options: BranchOptions,
-    state: Mutex<State<Link, Reads>>,
+    state: Mutex<State<SiteConnection, ReadState>>,
     /// Held while a server transaction is started or ended, so that the branch has only one.
     transaction_lock: tokio::sync::Mutex<()>,
     /// The value locks held.
     pub(super) value_locks: ValueLocks,
-    pub(super) ended: Mutex<lock::EndedTransactions>,
-    pub(super) own: LastWriteCache,
+    pub(super) ended_transactions: Mutex<lock::EndedTransactions>,
+    pub(super) last_write: LastWriteCache,
 }
 
 /// The owning handle of a branch. Dropping it rolls the transaction back.
@@ -80,8 +80,8 @@ impl PostgresBranch {
             state: Mutex::new(state),
             transaction_lock: tokio::sync::Mutex::default(),
             value_locks: ValueLocks::default(),
-            ended: Mutex::default(),
-            own: LastWriteCache::default(),
+            ended_transactions: Mutex::default(),
+            last_write: LastWriteCache::default(),
         }))
     }
 }
@@ -95,22 +95,22 @@ impl Drop for PostgresBranch {
 impl BranchInner {
     /// Returns the transaction in which to read. If the flag is true, the caller must record the snapshot with or
     /// before its first read ([`BranchInner::record_snapshot`]).
-    pub(super) async fn reader(&self) -> Result<(Arc<Link>, bool)> {
-        let link = self.untracked_reader().await?;
-        self.record_failure(link.flush_deferred().await)?;
+    pub(super) async fn transaction_for_read(&self) -> Result<(Arc<SiteConnection>, bool)> {
+        let conn = self.transaction_for_untracked_read().await?;
+        self.record_failure(conn.flush_deferred().await)?;
         let mut state = self.state.lock();
         let needs_snapshot = self.options.isolation == Isolation::ReadCommitted
             && state.phase == Phase::Writing
-            && matches!(state.reads.read_snapshot, ReadSnapshot::Nothing);
+            && matches!(state.reads.read_snapshot, ReadSnapshot::NotRead);
         if needs_snapshot {
             state.reads.read_snapshot = ReadSnapshot::Unknown;
         }
-        Ok((link, needs_snapshot))
+        Ok((conn, needs_snapshot))
     }
 
-    /// Like [`BranchInner::reader`], for rows that the statement will not lock, so that the snapshot need not be
+    /// Like [`BranchInner::transaction_for_read`], for rows that the statement will not lock, so that the snapshot need not be
     /// recorded.
-    pub(super) async fn untracked_reader(&self) -> Result<Arc<Link>> {
+    pub(super) async fn transaction_for_untracked_read(&self) -> Result<Arc<SiteConnection>> {
         let _guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
         let phase = self.state.lock().phase;
@@ -122,56 +122,56 @@ impl BranchInner {
     }
 
     /// Returns the transaction in which to lock and write.
-    pub(super) async fn writer(&self) -> Result<Arc<Link>> {
+    pub(super) async fn transaction_for_write(&self) -> Result<Arc<SiteConnection>> {
         let _guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
-        self.state.lock().locked = true;
+        self.state.lock().has_requested_locks = true;
         self.main_transaction().await
     }
 
-    async fn read_transaction(&self) -> Result<Arc<Link>> {
+    async fn read_transaction(&self) -> Result<Arc<SiteConnection>> {
         let begin = self.begin_command(" ISOLATION LEVEL REPEATABLE READ READ ONLY");
-        let (link, stale) = self.state.lock().take_read_link();
-        let link = match link {
-            Some(link) if !stale => link,
+        let (conn, is_stale) = self.state.lock().take_read_connection();
+        let conn = match conn {
+            Some(conn) if !is_stale => conn,
             // Reuse the connection only if no scan of an earlier statement still needs its snapshot.
-            Some(link) if Arc::strong_count(&link) == 1 && !link.is_closed() => {
-                link.send_begin(&format!("COMMIT; {begin}"));
-                link
+            Some(conn) if Arc::strong_count(&conn) == 1 && !conn.is_closed() => {
+                conn.send_begin(&format!("COMMIT; {begin}"));
+                conn
             }
-            _ => Arc::new(Link::begin(&self.site.pool, &begin).await?),
+            _ => Arc::new(SiteConnection::begin(&self.site.pool, &begin).await?),
         };
-        self.state.lock().set_read_link(link)
+        self.state.lock().set_read_connection(conn)
     }
 
-    async fn main_transaction(&self) -> Result<Arc<Link>> {
-        let (link, phase) = {
+    async fn main_transaction(&self) -> Result<Arc<SiteConnection>> {
+        let (conn, phase) = {
             let state = self.state.lock();
-            (state.link.clone(), state.phase)
+            (state.connection.clone(), state.phase)
         };
-        let link = match (phase, link) {
-            (Phase::Writing, Some(link)) => link,
-            (_, reading) => {
-                let link = self.begin_main_transaction(reading).await?;
-                self.state.lock().set_write_link(link)?
+        let conn = match (phase, conn) {
+            (Phase::Writing, Some(conn)) => conn,
+            (_, read_conn) => {
+                let conn = self.begin_main_transaction(read_conn).await?;
+                self.state.lock().set_write_connection(conn)?
             }
         };
-        self.record_failure(self.send_savepoints(&link).await)?;
-        Ok(link)
+        self.record_failure(self.send_savepoints(&conn).await)?;
+        Ok(conn)
     }
 
     /// Sends the pending savepoint commands, which must precede the next statement.
-    async fn send_savepoints(&self, link: &Link) -> Result<()> {
+    async fn send_savepoints(&self, conn: &SiteConnection) -> Result<()> {
         let commands = self.state.lock().take_savepoint_commands();
         if let Some(commands) = commands {
             // A deferred insert belongs before these savepoints.
-            link.flush_deferred().await?;
-            link.send(&commands);
+            conn.flush_deferred().await?;
+            conn.send(&commands);
         }
         Ok(())
     }
 
-    async fn begin_main_transaction(&self, reading: Option<Arc<Link>>) -> Result<Arc<Link>> {
+    async fn begin_main_transaction(&self, read_conn: Option<Arc<SiteConnection>>) -> Result<Arc<SiteConnection>> {
         let level = match self.options.isolation {
             // READ COMMITTED is the default on Atoll's connections.
             Isolation::ReadCommitted => "",
@@ -180,18 +180,18 @@ impl BranchInner {
         };
         let level = if self.options.read_only { format!("{level} READ ONLY") } else { level.to_owned() };
         let begin = self.begin_command(&level);
-        if let Some(reading) = reading {
-            if !self.state.lock().stale {
-                self.record_snapshot(&reading).await?;
+        if let Some(read_conn) = read_conn {
+            if !self.state.lock().is_read_stale {
+                self.record_snapshot(&read_conn).await?;
             }
-            self.state.lock().link = None;
+            self.state.lock().connection = None;
             // Reuse the connection only if no scan of this statement still needs it.
-            if Arc::strong_count(&reading) == 1 {
-                reading.send_begin(&format!("COMMIT; {begin}"));
-                return Ok(reading);
+            if Arc::strong_count(&read_conn) == 1 {
+                read_conn.send_begin(&format!("COMMIT; {begin}"));
+                return Ok(read_conn);
             }
         }
-        Ok(Arc::new(Link::begin(&self.site.pool, &begin).await?))
+        Ok(Arc::new(SiteConnection::begin(&self.site.pool, &begin).await?))
     }
 
     fn begin_command(&self, level: &str) -> String {
@@ -211,15 +211,15 @@ impl BranchInner {
     }
 
     /// Fetches and records the snapshot of the statement's reads.
-    pub(super) async fn record_snapshot(&self, link: &Link) -> Result<()> {
-        let snapshot = self.snapshot_of(link).await?;
-        self.state.lock().reads.read_snapshot = ReadSnapshot::Since(snapshot);
+    pub(super) async fn record_snapshot(&self, conn: &SiteConnection) -> Result<()> {
+        let snapshot = self.snapshot_of(conn).await?;
+        self.state.lock().reads.read_snapshot = ReadSnapshot::Oldest(snapshot);
         Ok(())
     }
 
     /// Returns the snapshot that the connection's transaction is using, or that its next statement would take.
-    pub(super) async fn snapshot_of(&self, link: &Link) -> Result<Snapshot> {
-        let rows = self.record_failure(link.query("SELECT pg_current_snapshot()::text", &[]).await)?;
+    pub(super) async fn snapshot_of(&self, conn: &SiteConnection) -> Result<Snapshot> {
+        let rows = self.record_failure(conn.query("SELECT pg_current_snapshot()::text", &[]).await)?;
         let text: String = rows.first().and_then(|row| row.try_get(0).ok()).unwrap_or_default();
         let invalid = || Error::internal(format!("site \"{}\" returned invalid snapshot {text:?}", self.site.name.0));
         Snapshot::parse(&text).ok_or_else(invalid)
@@ -232,11 +232,11 @@ impl BranchInner {
     }
 
     /// Closes a cursor if it certainly still exists. Closing a missing cursor would abort the transaction.
-    pub(super) fn close_cursor(&self, link: &Link, name: &str, savepoint_rollbacks: u64) {
+    pub(super) fn close_cursor(&self, conn: &SiteConnection, name: &str, savepoint_rollbacks: u64) {
         let state = self.state.lock();
         // Holding the lock prevents a rollback to a savepoint between the check and the command.
         if state.reads.savepoint_rollbacks == savepoint_rollbacks && state.check().is_ok() {
-            link.send(&format!("CLOSE {name}"));
+            conn.send(&format!("CLOSE {name}"));
         }
     }
 
@@ -252,73 +252,73 @@ impl BranchInner {
 
     /// Like [`BranchInner::record_failure`], but also replaces the site's constraint names with the user's.
     pub(super) fn record_table_failure<T>(&self, layout: &Layout, outcome: Result<T>) -> Result<T> {
-        self.record_failure(outcome.map_err(|e| with_user_names(e, &layout.table, |name| layout.constraint(name))))
+        self.record_failure(outcome.map_err(|e| with_user_names(e, &layout.table, |name| layout.constraint_name(name))))
     }
 
     /// Checks that writing is allowed, and marks the branch as having written.
     pub(super) fn prepare_write(&self, table: &Table) -> Result<()> {
         check_writable(&self.options, table)?;
-        self.state.lock().wrote = true;
-        self.own.clear();
+        self.state.lock().has_writes = true;
+        self.last_write.clear();
         Ok(())
     }
 
     /// Rolls back the transaction unless it has already ended.
     fn end(&self) {
         let mut state = self.state.lock();
-        let (link, has_locks) = (state.end(), state.has_locks());
+        let (conn, has_locks) = (state.end(), state.has_locks());
         drop(state);
-        if let Some(link) = link {
-            self.expect_rollback(&link, has_locks);
-            link.rollback();
+        if let Some(conn) = conn {
+            self.track_rollback(&conn, has_locks);
+            conn.rollback();
         }
     }
 
     /// Tracks the upcoming rollback if the transaction holds locks.
-    fn expect_rollback(&self, link: &Link, has_locks: bool) {
+    fn track_rollback(&self, conn: &SiteConnection, has_locks: bool) {
         if has_locks {
-            link.track_rollback(&self.site.rollbacks);
+            conn.track_rollback(&self.site.rollbacks);
         }
     }
 
     /// Ends the branch and returns its transaction for committing or preparing. Returns `None` if there is nothing to
     /// commit. If `even_without_writes` is true, a write transaction is returned even if it has not written.
-    async fn take_for_commit(&self, always: bool) -> Result<Option<Arc<Link>>> {
+    async fn take_for_commit(&self, even_without_writes: bool) -> Result<Option<Arc<SiteConnection>>> {
         let _guard = self.transaction_lock.lock().await;
         let mut state = self.state.lock();
         let outcome = state.check();
-        let link = state.end();
+        let conn = state.end();
         if let Err(error) = outcome {
-            if let Some(link) = link {
-                self.expect_rollback(&link, state.has_locks());
-                link.rollback();
+            if let Some(conn) = conn {
+                self.track_rollback(&conn, state.has_locks());
+                conn.rollback();
             }
             return Err(error);
         }
-        let Some(link) = link else { return Ok(None) };
-        if state.phase != Phase::Writing || !(always || state.wrote) {
+        let Some(conn) = conn else { return Ok(None) };
+        if state.phase != Phase::Writing || !(even_without_writes || state.has_writes) {
             // Nothing was written, so a rollback suffices to release the snapshot and locks.
-            self.expect_rollback(&link, state.has_locks());
+            self.track_rollback(&conn, state.has_locks());
             return Ok(None);
         }
         drop(state);
-        Ok(Some(link))
+        Ok(Some(conn))
     }
 
     /// Ends the transaction with the given command.
-    async fn end_with(&self, link: &Link, command: &str) -> Result<()> {
+    async fn end_with(&self, conn: &SiteConnection, command: &str) -> Result<()> {
         // Pending savepoints no longer matter, but a pending rollback to one must be sent. That rollback has already
         // discarded any earlier deferred insert.
         let rollback_command = self.state.lock().take_rollback_command();
         if let Some(rollback_command) = rollback_command {
-            link.send(&rollback_command);
+            conn.send(&rollback_command);
         }
         // In a failed transaction, COMMIT would roll back and report success. The empty SELECT raises an error instead.
-        let check = if link.may_have_failed() { "SELECT; " } else { "" };
-        let outcome = link.execute(&format!("{check}{command}")).await;
+        let check = if conn.may_have_failed() { "SELECT; " } else { "" };
+        let outcome = conn.execute(&format!("{check}{command}")).await;
         match &outcome {
-            Ok(()) => link.mark_ended(),
-            Err(_) => link.rollback(),
+            Ok(()) => conn.mark_ended(),
+            Err(_) => conn.rollback(),
         }
         outcome
     }
@@ -334,15 +334,15 @@ pub(super) fn decode_columns(
     layout: &Layout,
     row: &tokio_postgres::Row,
     first: usize,
-    given: impl Iterator<Item = usize> + Clone,
+    positions: impl Iterator<Item = usize> + Clone,
 ) -> Result<Row> {
     let columns = &layout.table.columns;
-    let expected = given.clone().map(|at| (columns[at].name.as_str(), &columns[at].ty));
+    let expected = positions.clone().map(|position| (columns[position].name.as_str(), &columns[position].ty));
     scan::check_types(&layout.table.name, expected, &row.columns()[first..])?;
     let mut values = vec![Value::Null; columns.len()];
-    for (n, at) in given.enumerate() {
+    for (n, position) in positions.enumerate() {
         match row.try_get::<_, Raw<'_>>(first + n) {
-            Ok(Raw(Some(bytes))) => values[at] = values::decode(&columns[at].ty, bytes)?,
+            Ok(Raw(Some(bytes))) => values[position] = values::decode(&columns[position].ty, bytes)?,
             Ok(Raw(None)) => {}
             Err(error) => return Err(Error::internal(format!("could not decode row from site: {error}"))),
         }
@@ -361,27 +361,27 @@ impl Branch for PostgresBranch {
             return;
         }
         let mut state = self.0.state.lock();
-        state.stale = true;
-        state.reads.read_snapshot = ReadSnapshot::Nothing;
+        state.is_read_stale = true;
+        state.reads.read_snapshot = ReadSnapshot::NotRead;
         state.snapshot = self.0.site.clock();
-        self.0.ended.lock().begin_statement();
+        self.0.ended_transactions.lock().begin_statement();
     }
 
     async fn take_snapshot(&self) -> Result<()> {
         let inner = &self.0;
-        let (link, needs_snapshot) = inner.reader().await?;
+        let (conn, needs_snapshot) = inner.transaction_for_read().await?;
         let has_snapshot_per_statement =
             inner.options.isolation == Isolation::ReadCommitted && inner.state.lock().phase == Phase::Writing;
         // The server takes the snapshot at the first statement of any kind.
-        if needs_snapshot || !has_snapshot_per_statement { inner.record_snapshot(&link).await } else { Ok(()) }
+        if needs_snapshot || !has_snapshot_per_statement { inner.record_snapshot(&conn).await } else { Ok(()) }
     }
 
-    async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
-        scan::get(&self.0, &*self.0.site.layout(at)?, key).await
+    async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        scan::get(&self.0, &*self.0.site.layout(replica)?, key).await
     }
 
-    fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        scan::scan(self.0.clone(), self.0.site.layout(at)?, request)
+    fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
+        scan::scan(self.0.clone(), self.0.site.layout(replica)?, request)
     }
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
@@ -389,50 +389,56 @@ impl Branch for PostgresBranch {
         Ok(scan::query(self.0.clone(), &query, statement))
     }
 
-    async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>> {
-        lock::lock(&self.0, &*self.0.site.layout(at)?, keys, mode, wait).await
+    async fn lock(
+        &self,
+        replica: &Replica,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>> {
+        lock::lock(&self.0, &*self.0.site.layout(replica)?, keys, mode, wait).await
     }
 
     async fn find_unique(
         &self,
-        at: &Replica,
+        replica: &Replica,
         index: Option<IndexId>,
         values: &[Value],
         mode: LockMode,
     ) -> Result<Option<Row>> {
-        lock::find_unique(&self.0, &*self.0.site.layout(at)?, index, values, mode).await
+        lock::find_unique(&self.0, &*self.0.site.layout(replica)?, index, values, mode).await
     }
 
-    async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()> {
-        write::apply(&self.0, &*self.0.site.layout(at)?, changes).await
+    async fn apply(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+        write::apply(&self.0, &*self.0.site.layout(replica)?, changes).await
     }
 
-    async fn update_row(&self, at: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
-        write::update_row(&self.0, &*self.0.site.layout(at)?, key, set).await
+    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
+        write::update_row(&self.0, &*self.0.site.layout(replica)?, key, set).await
     }
 
-    async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()> {
-        define::build_index(&self.0, &*self.0.site.layout(at)?, index).await
+    async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
+        define::build_index(&self.0, &*self.0.site.layout(replica)?, index).await
     }
 
-    async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
-        define::define(&self.0, &*self.0.site.layout(at)?, before).await
+    async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
+        define::define(&self.0, &*self.0.site.layout(replica)?, before).await
     }
 
-    async fn misplaced(&self, at: &Replica) -> Result<PlacementCheck> {
-        adopt::misplaced(&self.0, &*self.0.site.layout(at)?).await
+    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
+        adopt::misplaced(&self.0, &*self.0.site.layout(replica)?).await
     }
 
-    async fn native_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        digest::range_digest(&self.0, &*self.0.site.layout(at)?, range).await
+    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        digest::range_digest(&self.0, &*self.0.site.layout(replica)?, range).await
     }
 
-    async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
-        adopt::drift(&self.0, &*self.0.site.layout(at)?).await
+    async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
+        adopt::drift(&self.0, &*self.0.site.layout(replica)?).await
     }
 
-    async fn clear(&self, at: &Replica) -> Result<()> {
-        adopt::clear(&self.0, &*self.0.site.layout(at)?).await
+    async fn clear(&self, replica: &Replica) -> Result<()> {
+        adopt::clear(&self.0, &*self.0.site.layout(replica)?).await
     }
 
     fn meta(&self) -> Option<&dyn Meta> {
@@ -440,7 +446,7 @@ impl Branch for PostgresBranch {
     }
 
     fn lock_owner(&self) -> u64 {
-        self.0.state.lock().write_link().map_or(0, |link| link.process())
+        self.0.state.lock().write_connection().map_or(0, |conn| conn.backend_pid())
     }
 
     fn blocked_by(&self) -> Vec<u64> {
@@ -453,19 +459,19 @@ impl Branch for PostgresBranch {
 
     fn rollback_to(&self, savepoint: u64) {
         let mut state = self.0.state.lock();
-        let Some(returned) = state.rollback_to(savepoint) else { return };
-        if returned == SavepointRollback::AtServer {
+        let Some(effect) = state.rollback_to(savepoint) else { return };
+        if effect == SavepointRollback::AtServer {
             // Any deferred insert was issued after the savepoint, because an earlier one would have been sent before
             // the savepoint.
-            state.link.iter().for_each(|link| link.discard_deferred());
+            state.connection.iter().for_each(|conn| conn.discard_deferred());
             state.reads.savepoint_rollbacks += 1;
         }
         self.0.value_locks.clear_index_locks();
-        self.0.own.clear();
+        self.0.last_write.clear();
     }
 
     fn has_writes(&self) -> bool {
-        self.0.state.lock().wrote
+        self.0.state.lock().has_writes
     }
 
     fn has_locks(&self) -> bool {
@@ -474,19 +480,21 @@ impl Branch for PostgresBranch {
 
     async fn commit(&self) -> Result<Timestamp> {
         let serializable = self.0.options.isolation == Isolation::Serializable;
-        let wrote = self.has_writes();
-        let Some(link) = self.0.take_for_commit(serializable).await? else { return Ok(self.0.site.clock()) };
-        match self.0.end_with(&link, "COMMIT").await {
+        let has_writes = self.has_writes();
+        let Some(conn) = self.0.take_for_commit(serializable).await? else { return Ok(self.0.site.clock()) };
+        match self.0.end_with(&conn, "COMMIT").await {
             Ok(()) => Ok(self.0.site.clock()),
-            Err(error) if error.kind() == ErrorKind::SiteUnavailable && wrote => Err(lost_commit(&self.0.site.name)),
+            Err(error) if error.kind() == ErrorKind::SiteUnavailable && has_writes => {
+                Err(commit_outcome_unknown(&self.0.site.name))
+            }
             Err(error) => Err(error),
         }
     }
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
         // Prepare even if the branch has only locked or read, because its locks must be held until the end.
-        let Some(link) = self.0.take_for_commit(true).await? else { return Ok(()) };
-        match self.0.end_with(&link, &format!("PREPARE TRANSACTION '{name}'")).await {
+        let Some(conn) = self.0.take_for_commit(true).await? else { return Ok(()) };
+        match self.0.end_with(&conn, &format!("PREPARE TRANSACTION '{name}'")).await {
             Ok(()) => Ok(()),
             Err(error) if error.kind() != ErrorKind::NotInPrerequisiteState => Err(error),
             Err(error) => {

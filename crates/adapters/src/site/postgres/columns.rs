@@ -41,10 +41,10 @@ fn push(column: &mut ColumnBuilder, value: Option<&[u8]>) -> Result<()> {
         ColumnBuilder::Bytea(b) => append!(b, Ok::<&[u8], Error>),
         ColumnBuilder::Date(b) => append!(b, values::decode_date),
         ColumnBuilder::Time(b) => append!(b, |v| values::fixed_bytes(v).map(i64::from_be_bytes)),
-        ColumnBuilder::Instant(b) => append!(b, values::decode_timestamp),
+        ColumnBuilder::Timestamp(b) => append!(b, values::decode_timestamp),
         ColumnBuilder::Interval(b) => append!(b, |v| atoll_ports::rows::interval(&values::decode_interval(v)?)),
         ColumnBuilder::Array { item, lengths, nulls, .. } => {
-            let elements = value.map(values::elements).transpose()?;
+            let elements = value.map(values::array_elements).transpose()?;
             nulls.append(elements.is_some());
             let elements = elements.unwrap_or_default();
             lengths.push(elements.len());

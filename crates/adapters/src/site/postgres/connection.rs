@@ -43,14 +43,14 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Connection {
     pub(super) client: Client,
     /// The process id of the server's backend.
-    process: u64,
+    backend_pid: u64,
     tls: Tls,
     statements: Mutex<HashMap<String, Statement>>,
 }
 
 impl Connection {
-    pub(super) fn new(client: Client, process: u64, tls: Tls) -> Self {
-        Connection { client, process, tls, statements: Mutex::default() }
+    pub(super) fn new(client: Client, backend_pid: u64, tls: Tls) -> Self {
+        Connection { client, backend_pid, tls, statements: Mutex::default() }
     }
 
     /// Returns a cached prepared statement. The parameter types must match too, because replacing a column can change
@@ -91,12 +91,12 @@ struct SentInsert<F: Future> {
 type PendingBegin = Shared<BoxFuture<'static, Result<()>>>;
 
 /// A connection and the transaction that is open on it.
-pub(super) struct Link {
+pub(super) struct SiteConnection {
     /// The pooled connection. `None` only during drop.
     lease: Option<Lease>,
     pool: Arc<Pool>,
     /// True if the commands sent so far leave a transaction open.
-    open: AtomicBool,
+    is_open: AtomicBool,
     /// The pending `BEGIN`, or `None` once it has succeeded.
     pending_begin: Mutex<Option<PendingBegin>>,
     /// True after a rollback. Any code that may send a command holds this lock for reading.
@@ -104,7 +104,7 @@ pub(super) struct Link {
     /// The number of statements awaiting a response.
     in_flight: AtomicUsize,
     /// True if a statement was abandoned before its response arrived.
-    abandoned: AtomicBool,
+    is_abandoned: AtomicBool,
     /// Counts the events that may have aborted the transaction: errors, and commands that were not awaited.
     possible_failures: AtomicUsize,
     /// The number of those events that a later successful statement has ruled out.
@@ -114,16 +114,16 @@ pub(super) struct Link {
     rollback: Mutex<Option<RollbackGuard>>,
 }
 
-impl Link {
+impl SiteConnection {
     /// Acquires a connection and begins a transaction with the given commands.
     ///
     /// # Errors
     /// The errors of [`Pool::get`].
     pub(super) async fn begin(pool: &Arc<Pool>, begin: &str) -> Result<Self> {
-        let link = Link::autocommit(pool).await?;
-        link.open.store(true, Ordering::Relaxed);
-        link.send_begin(begin);
-        Ok(link)
+        let conn = SiteConnection::autocommit(pool).await?;
+        conn.is_open.store(true, Ordering::Relaxed);
+        conn.send_begin(begin);
+        Ok(conn)
     }
 
     /// Acquires a connection for statements in autocommit mode.
@@ -131,23 +131,23 @@ impl Link {
     /// # Errors
     /// The errors of [`Pool::get`].
     pub(super) async fn autocommit(pool: &Arc<Pool>) -> Result<Self> {
-        Ok(Link::from_lease(pool, pool.get().await?))
+        Ok(SiteConnection::from_lease(pool, pool.get().await?))
     }
 
     /// Like [`Link::autocommit`], but returns `None` unless a connection is available without waiting.
     pub(super) async fn try_autocommit(pool: &Arc<Pool>) -> Option<Self> {
-        Some(Link::from_lease(pool, pool.try_get().await?))
+        Some(SiteConnection::from_lease(pool, pool.try_get().await?))
     }
 
     fn from_lease(pool: &Arc<Pool>, lease: Lease) -> Self {
-        Link {
+        SiteConnection {
             lease: Some(lease),
             pool: pool.clone(),
-            open: AtomicBool::new(false),
+            is_open: AtomicBool::new(false),
             pending_begin: Mutex::default(),
             is_rolled_back: RwLock::new(false),
             in_flight: AtomicUsize::new(0),
-            abandoned: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
             possible_failures: AtomicUsize::new(0),
             ruled_out_failures: AtomicUsize::new(0),
             deferred_insert: Mutex::default(),
@@ -160,8 +160,8 @@ impl Link {
     }
 
     /// Returns the id of the backend process that holds the transaction's locks.
-    pub(super) fn process(&self) -> u64 {
-        self.connection().process
+    pub(super) fn backend_pid(&self) -> u64 {
+        self.connection().backend_pid
     }
 
     /// Returns true if the connection is closed.
@@ -186,12 +186,12 @@ impl Link {
         // If the commands cannot be sent, the next statement fails too.
         let response = self.connection().client.simple_query_raw(commands).now_or_never().and_then(Result::ok);
         let site = self.pool.site().clone();
-        let begun = |response: SimpleQueryStream| {
+        let await_begin = |response: SimpleQueryStream| {
             response
                 .try_for_each(|_| std::future::ready(Ok(())))
                 .map(move |end| end.map_err(|e| begin_error(&site, &e)))
         };
-        *self.pending_begin.lock() = response.map(|response| begun(response).boxed().shared());
+        *self.pending_begin.lock() = response.map(|response| await_begin(response).boxed().shared());
         self.possible_failures.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -205,7 +205,7 @@ impl Link {
     pub(super) fn may_have_failed(&self) -> bool {
         // The order matters: a statement records its failure before it stops counting as in flight.
         self.in_flight.load(Ordering::Acquire) > 0
-            || self.abandoned.load(Ordering::Relaxed)
+            || self.is_abandoned.load(Ordering::Relaxed)
             || self.ruled_out_failures.load(Ordering::Relaxed) < self.possible_failures.load(Ordering::Relaxed)
     }
 
@@ -220,7 +220,7 @@ impl Link {
         row: impl Iterator<Item = (&'a SqlType, &'a Value)> + Clone,
     ) -> Result<bool> {
         let mut deferred = self.deferred_insert.lock();
-        if deferred.is_some() || !self.open.load(Ordering::Relaxed) || self.is_closed() {
+        if deferred.is_some() || !self.is_open.load(Ordering::Relaxed) || self.is_closed() {
             return Ok(false);
         }
         let types: Vec<Type> = row.clone().map(|(ty, _)| param_type(ty)).collect();
@@ -234,7 +234,7 @@ impl Link {
     pub(super) async fn flush_deferred(&self) -> Result<()> {
         match self.send_deferred() {
             SentInsert { insert: None, .. } => Ok(()),
-            released => self.wait(released, pin!(std::future::ready(Ok(())))).await,
+            sent_insert => self.wait(sent_insert, pin!(std::future::ready(Ok(())))).await,
         }
     }
 
@@ -253,11 +253,11 @@ impl Link {
         let types: Vec<Type> = parameters.iter().map(|(_, ty)| ty.clone()).collect();
         let values: Vec<&(dyn ToSql + Sync)> = parameters.iter().map(|(value, _)| *value).collect();
         let connection = self.connection();
-        let running = pin!(async {
+        let response = pin!(async {
             let statement = connection.prepare(sql, &types).await?;
             connection.client.query(&statement, &values).await
         });
-        self.run(running).await
+        self.run(response).await
     }
 
     /// Like [`Link::query`], but returns the number of affected rows.
@@ -265,18 +265,18 @@ impl Link {
         let types: Vec<Type> = parameters.iter().map(|(_, ty)| ty.clone()).collect();
         let values: Vec<&(dyn ToSql + Sync)> = parameters.iter().map(|(value, _)| *value).collect();
         let connection = self.connection();
-        let running = pin!(async {
+        let response = pin!(async {
             let statement = connection.prepare(sql, &types).await?;
             connection.client.execute(&statement, &values).await
         });
-        self.run(running).await
+        self.run(response).await
     }
 
     /// Sends the deferred insert and waits for a statement. The future is passed by reference because it is large and
     /// would be copied into every enclosing future.
     async fn run<T>(&self, response: Pin<&mut impl Future<Output = Result<T, tokio_postgres::Error>>>) -> Result<T> {
-        let released = self.send_deferred();
-        self.wait(released, response).await
+        let sent_insert = self.send_deferred();
+        self.wait(sent_insert, response).await
     }
 
     /// Sends the deferred insert, if any. A rollback discards it, so it is never sent outside its transaction.
@@ -323,11 +323,11 @@ impl Link {
     /// Starts a COPY to the site. The caller must wrap it in [`Link::await_response`].
     pub(super) async fn copy_in(&self, sql: &str) -> Result<CopyInSink<Bytes>> {
         let connection = self.connection();
-        let begun = async {
+        let start_copy = async {
             let statement = connection.prepare(sql, &[]).await?;
             connection.client.copy_in(&statement).await
         };
-        begun.await.map_err(|e| self.handle_error(&e))
+        start_copy.await.map_err(|e| self.handle_error(&e))
     }
 
     /// Returns the driver's client, for streaming results. The caller must wrap its calls in [`Link::await_response`].
@@ -341,9 +341,9 @@ impl Link {
     /// `SiteUnavailable` if the site stops responding, `NoActiveTransaction` if the transaction was rolled back, or the
     /// error of `BEGIN`.
     pub(super) async fn await_response<T>(&self, response: impl Future<Output = T>) -> Result<T> {
-        let mut guard = InFlightGuard { link: self, completed: false };
+        let mut guard = InFlightGuard { conn: self, completed: false };
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        let (mut response, mut begun) = (pin!(response), self.pending_begin.lock().clone());
+        let (mut response, mut pending_begin) = (pin!(response), self.pending_begin.lock().clone());
         // Check on every poll, because a driver future may send at any poll, for example once its statement is
         // prepared.
         let within_transaction = poll_fn(|context| {
@@ -351,9 +351,11 @@ impl Link {
             if *is_rolled_back {
                 return Poll::Ready(Err(ended()));
             }
-            if let Some(Poll::Ready(outcome)) = begun.as_mut().map(|begun| begun.poll_unpin(context)) {
+            if let Some(Poll::Ready(outcome)) =
+                pending_begin.as_mut().map(|pending_begin| pending_begin.poll_unpin(context))
+            {
                 outcome?;
-                (begun, *self.pending_begin.lock()) = (None, None);
+                (pending_begin, *self.pending_begin.lock()) = (None, None);
             }
             response.as_mut().poll(context).map(Ok)
         });
@@ -366,7 +368,7 @@ impl Link {
     pub(super) fn handle_error(&self, error: &tokio_postgres::Error) -> Error {
         self.possible_failures.fetch_add(1, Ordering::Relaxed);
         let site = self.pool.site();
-        let converted = site.error(error);
+        let converted = site.convert_postgres_error(error);
         if converted.kind() == ErrorKind::NotSupported && converted.message().starts_with("cached plan") {
             self.connection().statements.lock().clear();
             return Error::new(
@@ -380,13 +382,13 @@ impl Link {
 
     /// Records that no rollback is needed, because the transaction has ended or the commands already sent will end it.
     pub(super) fn mark_ended(&self) {
-        self.open.store(false, Ordering::Relaxed);
+        self.is_open.store(false, Ordering::Relaxed);
     }
 
     /// Tracks the upcoming rollback of a transaction that holds locks. The rollback is sent by [`Link::rollback`] or on
     /// drop.
     pub(super) fn track_rollback(&self, rollbacks: &PendingRollbacks) {
-        if self.open.load(Ordering::Relaxed) {
+        if self.is_open.load(Ordering::Relaxed) {
             *self.rollback.lock() = Some(rollbacks.begin());
         }
     }
@@ -396,14 +398,14 @@ impl Link {
         // Hold the lock, so that the deferred insert cannot be sent after the rollback.
         let mut deferred = self.deferred_insert.lock();
         *deferred = None;
-        if !self.open.swap(false, Ordering::Relaxed) {
+        if !self.is_open.swap(false, Ordering::Relaxed) {
             return;
         }
         *self.is_rolled_back.write() = true;
         if self.in_flight.load(Ordering::Relaxed) > 0 {
-            self.abandoned.store(true, Ordering::Relaxed);
+            self.is_abandoned.store(true, Ordering::Relaxed);
         }
-        if self.abandoned.load(Ordering::Relaxed) {
+        if self.is_abandoned.load(Ordering::Relaxed) {
             self.spawn_cancel();
         }
         self.queue_rollback();
@@ -419,10 +421,10 @@ impl Link {
     /// Cancels the running statement in the background.
     fn spawn_cancel(&self) {
         let connection = self.connection();
-        let (token, tls, begun) =
+        let (token, tls, pending_begin) =
             (connection.client.cancel_token(), connection.tls.clone(), self.pending_begin.lock().clone());
         let cancel = async move {
-            OptionFuture::from(begun).await;
+            OptionFuture::from(pending_begin).await;
             token.cancel_query(tls).await
         };
         // Without a runtime the process is exiting, which closes the connection.
@@ -435,7 +437,7 @@ impl Link {
 /// Converts the error of a failed `BEGIN`. Only an external cancellation can fail it early enough that pipelined
 /// statements run outside a transaction.
 fn begin_error(site: &SiteName, error: &tokio_postgres::Error) -> Error {
-    match site.error(error) {
+    match site.convert_postgres_error(error) {
         error if error.kind() == ErrorKind::QueryCanceled => {
             let message = format!(
                 "BEGIN was canceled at site \"{}\", so the next statement may have committed on its own",
@@ -449,16 +451,16 @@ fn begin_error(site: &SiteName, error: &tokio_postgres::Error) -> Error {
     }
 }
 
-impl Drop for Link {
+impl Drop for SiteConnection {
     fn drop(&mut self) {
-        let abandoned = self.abandoned.load(Ordering::Relaxed);
-        if self.open.swap(false, Ordering::Relaxed) {
-            if abandoned {
+        let is_abandoned = self.is_abandoned.load(Ordering::Relaxed);
+        if self.is_open.swap(false, Ordering::Relaxed) {
+            if is_abandoned {
                 self.spawn_cancel();
             }
             self.queue_rollback();
         }
-        if abandoned && let Some(lease) = self.lease.take() {
+        if is_abandoned && let Some(lease) = self.lease.take() {
             // Close the connection. The driver first waits for the commands already sent.
             drop(Lease::take(lease));
         }
@@ -466,16 +468,16 @@ impl Drop for Link {
 }
 
 struct InFlightGuard<'a> {
-    link: &'a Link,
+    conn: &'a SiteConnection,
     completed: bool,
 }
 
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         if !self.completed {
-            self.link.abandoned.store(true, Ordering::Relaxed);
+            self.conn.is_abandoned.store(true, Ordering::Relaxed);
         }
         // See `may_have_failed`.
-        self.link.in_flight.fetch_sub(1, Ordering::Release);
+        self.conn.in_flight.fetch_sub(1, Ordering::Release);
     }
 }

@@ -8,7 +8,7 @@
 
 use super::branch::BranchInner;
 use super::layout::Layout;
-use super::predicate::{parameters, typed};
+use super::predicate::{parameters, with_pg_types};
 use crate::site::predicate::Condition;
 use atoll_model::{Error, Result, SqlType};
 use atoll_ports::digest::{Digest, HASH_DIGITS};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// Sets the text output formats for the rest of the transaction. Other statements use the binary format and are not
 /// affected.
-const SETTINGS: &str = "SET LOCAL datestyle = 'ISO, MDY'; SET LOCAL timezone = 'UTC'; SET LOCAL bytea_output = 'hex'; \
+const SET_TEXT_FORMATS: &str = "SET LOCAL datestyle = 'ISO, MDY'; SET LOCAL timezone = 'UTC'; SET LOCAL bytea_output = 'hex'; \
      SET LOCAL extra_float_digits = 1";
 
 /// Returns the digest of a key range, or `None` if the server cannot produce the canonical text of some column.
@@ -26,12 +26,12 @@ pub(super) async fn range_digest(
     layout: &Layout,
     range: &KeyRange,
 ) -> Result<Option<Digest>> {
-    let Some(canonical) = canonical(layout) else { return Ok(None) };
-    let (link, needs_snapshot) = inner.reader().await?;
+    let Some(canonical) = canonical_row_expression(layout) else { return Ok(None) };
+    let (conn, needs_snapshot) = inner.transaction_for_read().await?;
     if needs_snapshot {
-        inner.record_snapshot(&link).await?;
+        inner.record_snapshot(&conn).await?;
     }
-    link.send(SETTINGS);
+    conn.send(SET_TEXT_FORMATS);
     let (condition, values) = Condition::for_range(layout, &layout.key, range);
     let hash = format!("left(encode(sha256(convert_to({canonical}, 'UTF8')), 'hex'), {HASH_DIGITS})");
     let sql = format!(
@@ -39,25 +39,25 @@ pub(super) async fn range_digest(
         4 * HASH_DIGITS,
         layout.relation
     );
-    let rows = inner.record_table_failure(layout, link.query(&sql, &typed(&parameters(&values))).await)?;
-    let read = || -> Option<Digest> {
+    let rows = inner.record_table_failure(layout, conn.query(&sql, &with_pg_types(&parameters(&values))).await)?;
+    let parse_digest = || -> Option<Digest> {
         let row = rows.first()?;
         let rows: i64 = row.try_get(0).ok()?;
         let sum: String = row.try_get(1).ok()?;
         Some(Digest { rows: rows.try_into().ok()?, sum: sum.parse().ok()? })
     };
     let invalid = || Error::internal(format!("site \"{}\" did not return a valid digest", inner.site.name.0));
-    read().map(Some).ok_or_else(invalid)
+    parse_digest().map(Some).ok_or_else(invalid)
 }
 
 /// Returns an SQL expression for the canonical text of a row.
-fn canonical(layout: &Layout) -> Option<String> {
-    let piece = |at: usize| {
-        let (column, text) = (layout.column(at), text_expression(layout.ty(at), layout.column(at))?);
+fn canonical_row_expression(layout: &Layout) -> Option<String> {
+    let column_expression = |position: usize| {
+        let (column, text) = (layout.column(position), text_expression(layout.ty(position), layout.column(position))?);
         Some(format!("CASE WHEN {column} IS NULL THEN 'N' ELSE octet_length({text})::text || ':' || {text} END"))
     };
-    let pieces: Option<Vec<String>> = (0..layout.table.columns.len()).map(piece).collect();
-    Some(pieces?.join(" || "))
+    let column_expressions: Option<Vec<String>> = (0..layout.table.columns.len()).map(column_expression).collect();
+    Some(column_expressions?.join(" || "))
 }
 
 /// Returns an SQL expression that formats a non-NULL value as Atoll does.

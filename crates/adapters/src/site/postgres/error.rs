@@ -10,10 +10,10 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 
 impl SiteName {
     /// Converts a driver error.
-    pub(super) fn error(&self, error: &tokio_postgres::Error) -> Error {
+    pub(super) fn convert_postgres_error(&self, error: &tokio_postgres::Error) -> Error {
         match error.as_db_error() {
-            Some(server) => self.server(server),
-            None if is_lost(error) => self.unavailable(root_cause(error)),
+            Some(server) => self.convert_postgres_server_error(server),
+            None if is_connection_lost(error) => self.unavailable(root_cause(error)),
             None if let Some(inner) = wrapped_error(error) => inner,
             None => Error::internal(format!("request to site \"{}\" failed: {}", self.0, root_cause(error))),
         }
@@ -22,7 +22,9 @@ impl SiteName {
     /// Converts an error that occurred while connecting.
     pub(super) fn connect_error(&self, error: &tokio_postgres::Error) -> Error {
         match error.as_db_error() {
-            Some(server) if *server.code() == SqlState::TOO_MANY_CONNECTIONS => self.server(server),
+            Some(server) if *server.code() == SqlState::TOO_MANY_CONNECTIONS => {
+                self.convert_postgres_server_error(server)
+            }
             Some(server) => self
                 .unavailable(server.message())
                 .detail(format!("The site returned SQLSTATE {}.", server.code().code())),
@@ -30,15 +32,15 @@ impl SiteName {
         }
     }
 
-    fn server(&self, server: &DbError) -> Error {
-        let state = server.code().code();
+    fn convert_postgres_server_error(&self, server: &DbError) -> Error {
+        let sqlstate = server.code().code();
         if is_fatal(server) {
             return self.unavailable(server.message());
         }
-        let kind = ErrorKind::ALL.iter().copied().find(|kind| kind.sqlstate() == state);
-        let mut error = match kind.or_else(|| kind_by_class(state)) {
+        let kind = ErrorKind::ALL.iter().copied().find(|kind| kind.sqlstate() == sqlstate);
+        let mut error = match kind.or_else(|| kind_by_class(sqlstate)) {
             Some(kind) => Error::new(kind, server.message().to_owned()),
-            None => Error::internal(format!("site \"{}\" returned SQLSTATE {state}: {}", self.0, server.message())),
+            None => Error::internal(format!("site \"{}\" returned SQLSTATE {sqlstate}: {}", self.0, server.message())),
         };
         error = match server.detail() {
             Some(detail) => error.detail(detail),
@@ -55,8 +57,8 @@ impl SiteName {
 }
 
 /// Maps a SQLSTATE that has no error kind of its own to a kind of the same class.
-fn kind_by_class(state: &str) -> Option<ErrorKind> {
-    Some(match &state[..2] {
+fn kind_by_class(sqlstate: &str) -> Option<ErrorKind> {
+    Some(match &sqlstate[..2] {
         "08" => ErrorKind::SiteUnavailable,
         "22" => ErrorKind::InvalidParameterValue,
         "23" => ErrorKind::CheckViolation,
@@ -81,7 +83,7 @@ fn wrapped_error(error: &tokio_postgres::Error) -> Option<Error> {
 }
 
 /// Returns true if the connection is lost.
-fn is_lost(error: &tokio_postgres::Error) -> bool {
+fn is_connection_lost(error: &tokio_postgres::Error) -> bool {
     match error.as_db_error() {
         Some(server) => is_fatal(server),
         None => {
@@ -101,12 +103,12 @@ fn root_cause(error: &dyn std::error::Error) -> String {
 }
 
 /// Rewrites a unique violation to use the user's names for the constraint and the table.
-pub(super) fn with_user_names(error: Error, table: &Table, names: impl Fn(&str) -> Option<String>) -> Error {
+pub(super) fn with_user_names(error: Error, table: &Table, user_name_of: impl Fn(&str) -> Option<String>) -> Error {
     if error.kind() != ErrorKind::UniqueViolation {
         return error;
     }
     let site_name = error.constraint_name().unwrap_or_default();
-    let name = names(site_name).unwrap_or_else(|| site_name.to_owned());
+    let name = user_name_of(site_name).unwrap_or_else(|| site_name.to_owned());
     let message = if error.message().starts_with("could not create unique index") {
         format!("could not create unique index \"{name}\"")
     } else {

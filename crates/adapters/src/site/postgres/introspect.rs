@@ -3,7 +3,7 @@
 //! Invariant: all descriptions come from one snapshot. A partitioned table is listed without its partitions. Views,
 //! temporary tables and extensions' tables are omitted.
 
-use super::connection::Link;
+use super::connection::SiteConnection;
 use super::types;
 use atoll_model::{Error, NewSequence, Result};
 use atoll_ports::site::{SiteColumn, SiteTable};
@@ -16,7 +16,7 @@ const TABLES: &str = "pg_class c WHERE c.relnamespace = $1::text::regnamespace A
      AND NOT c.relispartition AND c.relpersistence <> 't' \
      AND NOT EXISTS (SELECT FROM pg_depend e WHERE e.classid = 'pg_class'::regclass AND e.objid = c.oid AND e.deptype = 'e')";
 
-fn columns() -> String {
+fn columns_sql() -> String {
     format!(
         "SELECT t.relname::text, a.attname::text, a.atttypid, a.atttypmod, format_type(a.atttypid, a.atttypmod), \
          a.attnotnull AND NOT EXISTS (SELECT FROM pg_constraint n \
@@ -34,7 +34,7 @@ fn columns() -> String {
     )
 }
 
-fn indexes() -> String {
+fn indexes_sql() -> String {
     format!(
         "SELECT t.relname::text, i.indisprimary, \
          ARRAY(SELECT a.attname::text FROM unnest(i.indkey) WITH ORDINALITY AS n(attnum, at) \
@@ -46,18 +46,18 @@ fn indexes() -> String {
 }
 
 /// Returns the tables of an existing schema. The transaction must use a single snapshot.
-pub(super) async fn tables(link: &Link, schema: &str) -> Result<Vec<SiteTable>> {
+pub(super) async fn tables(conn: &SiteConnection, schema: &str) -> Result<Vec<SiteTable>> {
     let mut tables: BTreeMap<String, SiteTable> = BTreeMap::new();
-    for row in link.query(&columns(), &[(&schema, Type::TEXT)]).await? {
-        let (name, column) = column(&row).map_err(decode_error)?;
-        let fresh = || SiteTable { name: name.clone(), columns: vec![], key: None, unique: vec![] };
-        tables.entry(name.clone()).or_insert_with(fresh).columns.push(column);
+    for row in conn.query(&columns_sql(), &[(&schema, Type::TEXT)]).await? {
+        let (name, column) = parse_column(&row).map_err(decode_error)?;
+        let new_table = || SiteTable { name: name.clone(), columns: vec![], key: None, unique: vec![] };
+        tables.entry(name.clone()).or_insert_with(new_table).columns.push(column);
     }
-    for row in link.query(&indexes(), &[(&schema, Type::TEXT)]).await? {
+    for row in conn.query(&indexes_sql(), &[(&schema, Type::TEXT)]).await? {
         let read = || Ok::<_, tokio_postgres::Error>((row.try_get(0)?, row.try_get(1)?, row.try_get(2)?));
-        let (name, primary, columns): (String, bool, Vec<String>) = read().map_err(decode_error)?;
+        let (name, is_primary, columns): (String, bool, Vec<String>) = read().map_err(decode_error)?;
         let Some(table) = tables.get_mut(&name) else { continue };
-        if primary {
+        if is_primary {
             table.key = Some(columns);
         } else {
             table.unique.push(columns);
@@ -66,10 +66,11 @@ pub(super) async fn tables(link: &Link, schema: &str) -> Result<Vec<SiteTable>> 
     Ok(tables.into_values().collect())
 }
 
-fn column(row: &Row) -> Result<(String, SiteColumn), tokio_postgres::Error> {
+fn parse_column(row: &Row) -> Result<(String, SiteColumn), tokio_postgres::Error> {
     let (oid, modifier): (u32, i32) = (row.try_get(2)?, row.try_get(3)?);
-    let (generated, always, exact): (bool, bool, bool) = (row.try_get(6)?, row.try_get(7)?, row.try_get(8)?);
-    let problem = match (generated || always, exact) {
+    let (is_generated, is_identity_always, is_deterministic): (bool, bool, bool) =
+        (row.try_get(6)?, row.try_get(7)?, row.try_get(8)?);
+    let problem = match (is_generated || is_identity_always, is_deterministic) {
         (true, _) => Some("the site generates its values"),
         (_, false) => Some("its collation is nondeterministic"),
         _ => None,
@@ -88,7 +89,7 @@ fn column(row: &Row) -> Result<(String, SiteColumn), tokio_postgres::Error> {
     let column = SiteColumn {
         name: row.try_get(1)?,
         ty: types::from_site_type(oid, modifier),
-        declared: row.try_get(4)?,
+        declared_type: row.try_get(4)?,
         not_null: row.try_get(5)?,
         default: row.try_get::<_, Option<String>>(9)?.filter(|_| sequence.is_none()),
         sequence,

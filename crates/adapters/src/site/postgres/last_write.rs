@@ -24,7 +24,7 @@ pub(super) struct ReadBackPredictor(AtomicU32);
 impl ReadBackPredictor {
     /// Returns true if the next write should return the new row, and counts that write.
     pub(super) fn is_likely(&self) -> bool {
-        let decrement = |left: u32| left.checked_sub(1);
+        let decrement = |remaining: u32| remaining.checked_sub(1);
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
     }
 

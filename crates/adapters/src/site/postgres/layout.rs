@@ -25,11 +25,11 @@ pub(super) struct Layout {
     /// The quoted, qualified table name.
     pub(super) relation: String,
     /// The quoted column names.
-    names: Vec<String>,
+    column_names: Vec<String>,
     /// The quoted names of all columns, separated by commas.
     pub(super) columns: String,
     /// The statement that inserts one row from its parameters.
-    pub(super) insert: String,
+    pub(super) insert_sql: String,
     /// True if the server cannot reject a row of the right types and there is no other replica. An insert then need not
     /// be awaited.
     pub(super) can_defer_insert: bool,
@@ -38,7 +38,7 @@ pub(super) struct Layout {
     /// The SQL condition that compares the key columns with the first parameters, starting at `$1`.
     pub(super) key_condition: String,
     /// The batchers for lookups by key in this table.
-    pub(super) reads: PointReaders,
+    pub(super) point_readers: PointReaders,
     /// Tracks whether transactions read a row back after changing it.
     pub(super) read_back: ReadBackPredictor,
     /// The collations of an adopted table's columns, fetched on first use.
@@ -56,9 +56,9 @@ pub(super) fn literal(text: &str) -> String {
     if text.contains('\\') { format!("E'{}'", text.replace('\\', "\\\\")) } else { format!("'{text}'") }
 }
 
-fn equal(names: &[String], positions: &[usize], first: usize) -> String {
-    let equal = positions.iter().zip(first..).map(|(at, n)| format!("{} = ${n}", names[*at]));
-    equal.collect::<Vec<_>>().join(" AND ")
+fn format_equalities(names: &[String], positions: &[usize], first: usize) -> String {
+    let comparisons = positions.iter().zip(first..).map(|(position, n)| format!("{} = ${n}", names[*position]));
+    comparisons.collect::<Vec<_>>().join(" AND ")
 }
 
 /// Returns the name of the table that holds a fragment.
@@ -68,66 +68,69 @@ pub(super) fn table_name(fragment: FragmentId) -> String {
 
 impl Layout {
     /// Creates the layout of a replica. `schema` is the schema in which Atoll creates its tables.
-    pub(super) fn new(at: &Replica, schema: &str) -> Result<Self> {
-        let table = at.table.clone();
-        let fragment = table.fragments.iter().find(|f| f.id == at.fragment);
-        let is_only_copy = fragment.is_some_and(|f| f.replicas.len() == 1 && f.joining.is_empty());
-        let adopted = fragment.and_then(|f| f.adopted.get(&at.site));
-        let own = table_name(at.fragment);
+    pub(super) fn new(replica: &Replica, schema: &str) -> Result<Self> {
+        let table = replica.table.clone();
+        let fragment = table.fragments.iter().find(|f| f.id == replica.fragment);
+        let is_only_replica = fragment.is_some_and(|f| f.replicas.len() == 1 && f.joining.is_empty());
+        let adopted = fragment.and_then(|f| f.adopted.get(&replica.site));
+        let generated_name = table_name(replica.fragment);
         let (schema, name) = match adopted {
-            Some(full) => full.split_once('.').unwrap_or(("public", full)),
-            None => (schema, own.as_str()),
+            Some(adopted_name) => adopted_name.split_once('.').unwrap_or(("public", adopted_name)),
+            None => (schema, generated_name.as_str()),
         };
         let key = table.key_positions();
         if key.len() != table.key.len() || key.is_empty() {
             return Err(Error::internal(format!("key columns of table \"{}\" are missing", table.name)));
         }
         let relation = format!("{}.{}", quote(schema), quote(name));
-        let names: Vec<String> = table.columns.iter().map(|c| quote(&c.name)).collect();
-        let columns = names.join(", ");
+        let column_names: Vec<String> = table.columns.iter().map(|c| quote(&c.name)).collect();
+        let columns = column_names.join(", ");
         let values: Vec<String> = (1..=table.columns.len()).map(|n| format!("${n}")).collect();
         Ok(Layout {
-            can_defer_insert: is_only_copy && adopted.is_none() && table.has_hidden_key() && table.indexes.is_empty(),
-            key_condition: equal(&names, &key, 1),
-            insert: format!("INSERT INTO {relation} ({columns}) VALUES ({})", values.join(", ")),
+            can_defer_insert: is_only_replica
+                && adopted.is_none()
+                && table.has_hidden_key()
+                && table.indexes.is_empty(),
+            key_condition: format_equalities(&column_names, &key, 1),
+            insert_sql: format!("INSERT INTO {relation} ({columns}) VALUES ({})", values.join(", ")),
             relation,
-            names,
+            column_names,
             columns,
-            fragment: at.fragment,
+            fragment: replica.fragment,
             adopted: adopted.is_some(),
             schema: schema.to_owned(),
             key,
             table: table.clone(),
-            reads: PointReaders::default(),
+            point_readers: PointReaders::default(),
             read_back: ReadBackPredictor::default(),
             collations: OnceLock::new(),
         })
     }
 
     /// Returns the type of the column at a position.
-    pub(super) fn ty(&self, at: usize) -> &SqlType {
-        &self.table.columns[at].ty
+    pub(super) fn ty(&self, position: usize) -> &SqlType {
+        &self.table.columns[position].ty
     }
 
     /// Returns the quoted name of the column at a position.
-    pub(super) fn column(&self, at: usize) -> &str {
-        &self.names[at]
+    pub(super) fn column(&self, position: usize) -> &str {
+        &self.column_names[position]
     }
 
     /// Returns a condition such as `"a" = $1 AND "b" = $2` for the given columns, numbering parameters from `first`.
     pub(super) fn equality_condition(&self, positions: &[usize], first: usize) -> String {
-        equal(&self.names, positions, first)
+        format_equalities(&self.column_names, positions, first)
     }
 
     /// Returns a comma-separated list of quoted column names.
-    pub(super) fn list(&self, positions: &[usize]) -> String {
-        positions.iter().map(|at| self.column(*at)).collect::<Vec<_>>().join(", ")
+    pub(super) fn column_list(&self, positions: &[usize]) -> String {
+        positions.iter().map(|position| self.column(*position)).collect::<Vec<_>>().join(", ")
     }
 
     /// Returns a column for use in ordering comparisons. Text gets the `C` collation.
-    pub(super) fn ordered(&self, at: usize) -> String {
-        let collation = if types::is_text(self.ty(at)) { " COLLATE \"C\"" } else { "" };
-        format!("{}{collation}", self.column(at))
+    pub(super) fn ordered(&self, position: usize) -> String {
+        let collation = if types::is_text(self.ty(position)) { " COLLATE \"C\"" } else { "" };
+        format!("{}{collation}", self.column(position))
     }
 
     /// Returns the column positions of an index, or of the key if `index` is `None`.
@@ -144,7 +147,7 @@ impl Layout {
     }
 
     /// Maps a constraint name at the site to the user's name for it.
-    pub(super) fn constraint(&self, site_name: &str) -> Option<String> {
+    pub(super) fn constraint_name(&self, site_name: &str) -> Option<String> {
         if site_name == self.index_name(None) {
             return self.table.primary_key.clone();
         }
@@ -153,9 +156,9 @@ impl Layout {
     }
 
     /// Returns the Arrow schema of the given columns.
-    pub(super) fn arrow(&self, positions: &[usize]) -> SchemaRef {
-        columns::schema(positions.iter().map(|at| {
-            let column = &self.table.columns[*at];
+    pub(super) fn arrow_schema(&self, positions: &[usize]) -> SchemaRef {
+        columns::schema(positions.iter().map(|position| {
+            let column = &self.table.columns[*position];
             (column.name.as_str(), &column.ty, !column.not_null)
         }))
     }

@@ -15,9 +15,9 @@
 //! Invariant: two transactions that write the same value to an index that spans fragments never run concurrently.
 
 use super::branch::{BranchInner, ReadSnapshot, decode_row};
-use super::connection::Link;
+use super::connection::SiteConnection;
 use super::layout::Layout;
-use super::predicate::typed;
+use super::predicate::with_pg_types;
 use super::snapshot::Visibility;
 use super::types;
 use super::values::{ArrayParam, Param, Raw, array_param_type};
@@ -41,33 +41,33 @@ pub(super) async fn lock(
 ) -> Result<Vec<LockedRow>> {
     locks::check_keys(&layout.table, keys)?;
     inner.site.rollbacks.wait_before_locking(wait).await;
-    let link = inner.writer().await?;
-    let mut found = Vec::with_capacity(keys.len());
+    let conn = inner.transaction_for_write().await?;
+    let mut locked_rows = Vec::with_capacity(keys.len());
     for keys in keys.chunks(MAX_KEYS_PER_STATEMENT) {
-        let locked = lock_chunk(&link, layout, keys, mode, wait).await;
-        let locked =
-            inner.record_table_failure(layout, locked.map_err(|e| locks::not_available(e, &layout.table, wait)))?;
-        found.extend(detect_changes(inner, &link, locked).await?);
+        let locked = lock_chunk(&conn, layout, keys, mode, wait).await;
+        let locked = inner
+            .record_table_failure(layout, locked.map_err(|e| locks::convert_nowait_error(e, &layout.table, wait)))?;
+        locked_rows.extend(detect_changes(inner, &conn, locked).await?);
     }
-    Ok(found)
+    Ok(locked_rows)
 }
 
 /// The result of trying to lock one row.
 struct LockAttempt {
     locked: bool,
     row: Option<Row>,
-    version: u32,
+    xmin: u32,
 }
 
 async fn lock_chunk(
-    link: &Link,
+    conn: &SiteConnection,
     layout: &Layout,
     keys: &[Vec<Value>],
     mode: LockMode,
     wait: LockWait,
 ) -> Result<Vec<LockAttempt>> {
-    let mut found: Vec<LockAttempt> =
-        keys.iter().map(|_| LockAttempt { locked: true, row: None, version: 0 }).collect();
+    let mut attempts: Vec<LockAttempt> =
+        keys.iter().map(|_| LockAttempt { locked: true, row: None, xmin: 0 }).collect();
     let clause = format!(
         "{} OF t{}",
         match mode {
@@ -80,7 +80,8 @@ async fn lock_chunk(
             LockWait::SkipLocked => " SKIP LOCKED",
         }
     );
-    let columns: Vec<String> = (0..layout.table.columns.len()).map(|at| format!("t.{}", layout.column(at))).collect();
+    let columns: Vec<String> =
+        (0..layout.table.columns.len()).map(|position| format!("t.{}", layout.column(position))).collect();
     let columns = columns.join(", ");
     let rows = match keys {
         [key] => {
@@ -88,66 +89,73 @@ async fn lock_chunk(
                 "SELECT 1::bigint, t.xmin, {columns} FROM {} t WHERE {} {clause}",
                 layout.relation, layout.key_condition
             );
-            let params: Vec<Param<'_>> = layout.key.iter().zip(key).map(|(at, v)| Param(layout.ty(*at), v)).collect();
-            link.query(&sql, &typed(&params)).await?
+            let params: Vec<Param<'_>> =
+                layout.key.iter().zip(key).map(|(position, v)| Param(layout.ty(*position), v)).collect();
+            conn.query(&sql, &with_pg_types(&params)).await?
         }
         _ => {
             let (from_clause, params) = join_with_keys(layout, keys);
             let sql = format!("SELECT u.n, t.xmin, {columns} {from_clause} ORDER BY u.n {clause}");
             let params: Vec<_> = params.iter().map(|p| (p as _, array_param_type(p.0))).collect();
-            link.query(&sql, &params).await?
+            conn.query(&sql, &params).await?
         }
     };
     for row in &rows {
-        let (n, version) = (number(row, 0)?, read_xid(row, 1)?);
-        if let Some(attempt) = usize::try_from(n - 1).ok().and_then(|n| found.get_mut(n)) {
-            *attempt = LockAttempt { locked: true, row: Some(decode_row(layout, row, 2)?), version };
+        let (n, xid) = (read_i64(row, 0)?, read_xid(row, 1)?);
+        if let Some(attempt) = usize::try_from(n - 1).ok().and_then(|n| attempts.get_mut(n)) {
+            *attempt = LockAttempt { locked: true, row: Some(decode_row(layout, row, 2)?), xmin: xid };
         }
     }
     if wait == LockWait::SkipLocked && rows.len() < keys.len() {
         // Distinguish missing rows from rows that another transaction has locked.
         let (from_clause, params) = join_with_keys(layout, keys);
         let params: Vec<_> = params.iter().map(|p| (p as _, array_param_type(p.0))).collect();
-        for row in link.query(&format!("SELECT u.n {from_clause}"), &params).await? {
-            let key_index = usize::try_from(number(&row, 0)? - 1).ok();
-            if let Some(attempt) = key_index.and_then(|n| found.get_mut(n)).filter(|attempt| attempt.row.is_none()) {
+        for row in conn.query(&format!("SELECT u.n {from_clause}"), &params).await? {
+            let key_index = usize::try_from(read_i64(&row, 0)? - 1).ok();
+            if let Some(attempt) = key_index.and_then(|n| attempts.get_mut(n)).filter(|attempt| attempt.row.is_none()) {
                 attempt.locked = false;
             }
         }
     }
-    Ok(found)
+    Ok(attempts)
 }
 
 /// Returns a `FROM` clause that joins a numbered list of keys with the table, and its array parameters.
 fn join_with_keys<'a>(layout: &'a Layout, keys: &'a [Vec<Value>]) -> (String, Vec<ArrayParam<'a>>) {
     let lists: Vec<String> = (1..=layout.key.len()).map(|n| format!("${n}")).collect();
     let names: Vec<String> = (0..layout.key.len()).map(|n| format!("k{n}")).collect();
-    let equal: Vec<String> = layout
+    let comparisons: Vec<String> = layout
         .key
         .iter()
         .enumerate()
-        .map(|(n, at)| format!("t.{} = u.k{n}{}", layout.column(*at), types::unnest_cast(layout.ty(*at))))
+        .map(|(n, position)| {
+            format!("t.{} = u.k{n}{}", layout.column(*position), types::unnest_cast(layout.ty(*position)))
+        })
         .collect();
     let sql = format!(
         "FROM unnest({}) WITH ORDINALITY AS u({}, n) JOIN {} t ON {}",
         lists.join(", "),
         names.join(", "),
         layout.relation,
-        equal.join(" AND ")
+        comparisons.join(" AND ")
     );
-    let params =
-        layout.key.iter().enumerate().map(|(n, at)| ArrayParam(layout.ty(*at), keys.iter().map(|k| &k[n]).collect()));
+    let params = layout
+        .key
+        .iter()
+        .enumerate()
+        .map(|(n, position)| ArrayParam(layout.ty(*position), keys.iter().map(|k| &k[n]).collect()));
     (sql, params.collect())
 }
 
-fn number(row: &tokio_postgres::Row, at: usize) -> Result<i64> {
-    row.try_get(at).map_err(|e| Error::internal(format!("could not decode row from site: {e}")))
+fn read_i64(row: &tokio_postgres::Row, position: usize) -> Result<i64> {
+    row.try_get(position).map_err(|e| Error::internal(format!("could not decode row from site: {e}")))
 }
 
 /// Reads a system column of type `xid`.
-fn read_xid(row: &tokio_postgres::Row, at: usize) -> Result<u32> {
-    let raw =
-        row.try_get::<_, Raw<'_>>(at).map_err(|e| Error::internal(format!("could not decode row from site: {e}")))?;
+fn read_xid(row: &tokio_postgres::Row, position: usize) -> Result<u32> {
+    let raw = row
+        .try_get::<_, Raw<'_>>(position)
+        .map_err(|e| Error::internal(format!("could not decode row from site: {e}")))?;
     raw.0
         .and_then(|bytes| bytes.try_into().ok())
         .map(u32::from_be_bytes)
@@ -178,33 +186,37 @@ impl EndedTransactions {
 }
 
 /// Determines for each locked row whether it has changed since the statement's snapshot.
-async fn detect_changes(inner: &BranchInner, link: &Link, attempts: Vec<LockAttempt>) -> Result<Vec<LockedRow>> {
-    let seen =
-        if inner.options.isolation == Isolation::ReadCommitted { inner.read_snapshot() } else { ReadSnapshot::Nothing };
-    let newer: Vec<Option<u64>> = {
-        let ended = inner.ended.lock();
-        let newer = |found: &LockAttempt| match &seen {
-            ReadSnapshot::Since(snapshot) if found.row.is_some() => match snapshot.visibility(found.version) {
+async fn detect_changes(
+    inner: &BranchInner,
+    conn: &SiteConnection,
+    attempts: Vec<LockAttempt>,
+) -> Result<Vec<LockedRow>> {
+    let read_snapshot =
+        if inner.options.isolation == Isolation::ReadCommitted { inner.read_snapshot() } else { ReadSnapshot::NotRead };
+    let newer_xid: Vec<Option<u64>> = {
+        let ended = inner.ended_transactions.lock();
+        let newer_xid = |attempt: &LockAttempt| match &read_snapshot {
+            ReadSnapshot::Oldest(snapshot) if attempt.row.is_some() => match snapshot.visibility(attempt.xmin) {
                 Visibility::Visible => None,
-                Visibility::Uncertain(version) if ended.earlier_statements.contains(&version) => None,
-                Visibility::Invisible(version) | Visibility::Uncertain(version) => Some(version),
+                Visibility::Uncertain(xid) if ended.earlier_statements.contains(&xid) => None,
+                Visibility::Invisible(xid) | Visibility::Uncertain(xid) => Some(xid),
             },
             _ => None,
         };
-        attempts.iter().map(newer).collect()
+        attempts.iter().map(newer_xid).collect()
     };
-    let versions: BTreeSet<u64> = newer.iter().flatten().copied().collect();
-    let not_committed = inner.record_failure(not_committed(link, &versions).await)?;
-    inner.ended.lock().current_statement.extend(versions.difference(&not_committed));
-    let changed = |found: &LockAttempt, newer: Option<u64>| match (&seen, &found.row) {
-        (ReadSnapshot::Nothing, _) => false,
+    let xids: BTreeSet<u64> = newer_xid.iter().flatten().copied().collect();
+    let uncommitted = inner.record_failure(filter_uncommitted(conn, &xids).await)?;
+    inner.ended_transactions.lock().current_statement.extend(xids.difference(&uncommitted));
+    let changed = |attempt: &LockAttempt, newer_xid: Option<u64>| match (&read_snapshot, &attempt.row) {
+        (ReadSnapshot::NotRead, _) => false,
         // A statement locks only keys that it has read, so a missing row has been deleted.
-        (ReadSnapshot::Unknown, _) | (ReadSnapshot::Since(_), None) => true,
-        (ReadSnapshot::Since(_), Some(_)) => newer.is_some_and(|version| !not_committed.contains(&version)),
+        (ReadSnapshot::Unknown, _) | (ReadSnapshot::Oldest(_), None) => true,
+        (ReadSnapshot::Oldest(_), Some(_)) => newer_xid.is_some_and(|xid| !uncommitted.contains(&xid)),
     };
-    let rows = attempts.into_iter().zip(newer).map(|(found, newer)| {
-        let changed = found.locked && changed(&found, newer);
-        LockedRow { locked: found.locked, row: found.row, changed }
+    let rows = attempts.into_iter().zip(newer_xid).map(|(attempt, newer_xid)| {
+        let changed = attempt.locked && changed(&attempt, newer_xid);
+        LockedRow { locked: attempt.locked, row: attempt.row, changed }
     });
     Ok(rows.collect())
 }
@@ -212,7 +224,7 @@ async fn detect_changes(inner: &BranchInner, link: &Link, attempts: Vec<LockAtte
 /// Returns those of the given transactions that have not committed. They all wrote rows that this transaction could
 /// lock, so an uncommitted one is this transaction, one of its subtransactions, or an old id that looks like a future
 /// one after wraparound.
-async fn not_committed(link: &Link, transactions: &BTreeSet<u64>) -> Result<BTreeSet<u64>> {
+async fn filter_uncommitted(conn: &SiteConnection, transactions: &BTreeSet<u64>) -> Result<BTreeSet<u64>> {
     if transactions.is_empty() {
         return Ok(BTreeSet::new());
     }
@@ -220,9 +232,9 @@ async fn not_committed(link: &Link, transactions: &BTreeSet<u64>) -> Result<BTre
     // `pg_xact_status` raises an error for a future transaction id.
     let sql = "SELECT x FROM unnest($1) AS x WHERE CASE WHEN x::xid8 < pg_snapshot_xmax(pg_current_snapshot()) \
                THEN pg_xact_status(x::xid8) = 'in progress' ELSE true END";
-    let rows = link.query(sql, &[(&texts, Type::TEXT_ARRAY)]).await?;
-    let number = |row: &tokio_postgres::Row| row.try_get::<_, String>(0).ok()?.parse().ok();
-    Ok(rows.iter().filter_map(number).collect())
+    let rows = conn.query(sql, &[(&texts, Type::TEXT_ARRAY)]).await?;
+    let parse_xid = |row: &tokio_postgres::Row| row.try_get::<_, String>(0).ok()?.parse().ok();
+    Ok(rows.iter().filter_map(parse_xid).collect())
 }
 
 /// Locks the given values of a unique index and returns the latest row that has them.
@@ -233,30 +245,35 @@ pub(super) async fn find_unique(
     values: &[Value],
     mode: LockMode,
 ) -> Result<Option<Row>> {
-    let order = layout.index_positions(index)?;
-    if !locks::can_be_found(&layout.table, &order, values)? {
+    let positions = layout.index_positions(index)?;
+    if !locks::can_match_row(&layout.table, &positions, values)? {
         return Ok(None);
     }
-    let link = inner.writer().await?;
-    let wanted = ValueLockRequest {
+    let conn = inner.transaction_for_write().await?;
+    let request = ValueLockRequest {
         index,
         is_locally_unique: index_columns::is_locally_unique(&layout.table, index),
         keys: vec![advisory_key(layout, index, values)],
     };
-    acquire_value_locks(inner, &link, layout, &wanted, mode).await?;
+    acquire_value_locks(inner, &conn, layout, &request, mode).await?;
 
-    let sql =
-        format!("SELECT {} FROM {} t WHERE {}", layout.columns, layout.relation, layout.equality_condition(&order, 1));
-    let strength = if mode == LockMode::Shared { "SHARE" } else { "UPDATE" };
-    let params: Vec<Param<'_>> = order.iter().zip(values).map(|(at, v)| Param(layout.ty(*at), v)).collect();
-    let locking = format!("{sql} FOR {strength}");
-    let reading = if inner.options.read_only { &sql } else { &locking };
-    let rows = inner.record_table_failure(layout, link.query(reading, &typed(&params)).await)?;
+    let sql = format!(
+        "SELECT {} FROM {} t WHERE {}",
+        layout.columns,
+        layout.relation,
+        layout.equality_condition(&positions, 1)
+    );
+    let lock_strength = if mode == LockMode::Shared { "SHARE" } else { "UPDATE" };
+    let params: Vec<Param<'_>> =
+        positions.iter().zip(values).map(|(position, v)| Param(layout.ty(*position), v)).collect();
+    let locking_sql = format!("{sql} FOR {lock_strength}");
+    let lookup_sql = if inner.options.read_only { &sql } else { &locking_sql };
+    let rows = inner.record_table_failure(layout, conn.query(lookup_sql, &with_pg_types(&params)).await)?;
     if let Some(row) = rows.first() {
         return decode_row(layout, row, 0).map(Some);
     }
     if inner.options.isolation != Isolation::ReadCommitted
-        && has_invisible_row(inner, &link, layout, &order, &params).await?
+        && has_invisible_row(inner, &conn, layout, &positions, &params).await?
     {
         return inner.record_failure(Err(locks::concurrent_update()));
     }
@@ -267,15 +284,16 @@ pub(super) async fn find_unique(
 /// another connection sees every such row, including one that this transaction has deleted.
 async fn has_invisible_row(
     inner: &BranchInner,
-    link: &Link,
+    conn: &SiteConnection,
     layout: &Layout,
-    order: &[usize],
+    positions: &[usize],
     values: &[Param<'_>],
 ) -> Result<bool> {
-    let other = Link::begin(&inner.site.control, "BEGIN READ ONLY").await?;
-    let sql = format!("SELECT t.xmin, t.xmax FROM {} t WHERE {}", layout.relation, layout.equality_condition(order, 1));
-    let Some(row) = other.query(&sql, &typed(values)).await?.pop() else { return Ok(false) };
-    match inner.snapshot_of(link).await?.visibility(read_xid(&row, 0)?) {
+    let control_conn = SiteConnection::begin(&inner.site.control, "BEGIN READ ONLY").await?;
+    let sql =
+        format!("SELECT t.xmin, t.xmax FROM {} t WHERE {}", layout.relation, layout.equality_condition(positions, 1));
+    let Some(row) = control_conn.query(&sql, &with_pg_types(values)).await?.pop() else { return Ok(false) };
+    match inner.snapshot_of(conn).await?.visibility(read_xid(&row, 0)?) {
         Visibility::Visible => Ok(false),
         Visibility::Invisible(_) => Ok(true),
         Visibility::Uncertain(_) => {
@@ -283,7 +301,7 @@ async fn has_invisible_row(
             // own id, so `pg_locks` shows whether the deleter belongs to this transaction.
             let sql = "SELECT 1 FROM pg_locks WHERE pid = pg_backend_pid() AND transactionid::text = $1";
             let deleted_by = read_xid(&row, 1)?.to_string();
-            Ok(inner.record_failure(link.query(sql, &[(&deleted_by, Type::TEXT)]).await)?.is_empty())
+            Ok(inner.record_failure(conn.query(sql, &[(&deleted_by, Type::TEXT)]).await)?.is_empty())
         }
     }
 }
@@ -297,53 +315,60 @@ struct ValueLockRequest {
 }
 
 /// Locks the unique index values of rows that are about to be written.
-pub(super) async fn lock_unique_values(inner: &BranchInner, link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
-    for (index, order) in index_columns::unique(&layout.table)? {
+pub(super) async fn lock_unique_values(
+    inner: &BranchInner,
+    conn: &SiteConnection,
+    layout: &Layout,
+    rows: &[&Row],
+) -> Result<()> {
+    for (index, positions) in index_columns::unique_indexes(&layout.table)? {
         if index_columns::is_locally_unique(&layout.table, index) && inner.value_locks.exceeds_limit_with(rows.len()) {
             continue;
         }
         let keys: BTreeSet<i64> =
-            locks::non_null_index_values(rows, &order).map(|v| advisory_key(layout, index, &v)).collect();
+            locks::non_null_index_values(rows, &positions).map(|v| advisory_key(layout, index, &v)).collect();
         // Lock in ascending order to avoid deadlocks.
-        let wanted = ValueLockRequest {
+        let request = ValueLockRequest {
             index,
             is_locally_unique: index_columns::is_locally_unique(&layout.table, index),
             keys: keys.into_iter().collect(),
         };
-        acquire_value_locks(inner, link, layout, &wanted, LockMode::Exclusive).await?;
+        acquire_value_locks(inner, conn, layout, &request, LockMode::Exclusive).await?;
     }
     Ok(())
 }
 
 async fn acquire_value_locks(
     inner: &BranchInner,
-    link: &Link,
+    conn: &SiteConnection,
     layout: &Layout,
-    wanted: &ValueLockRequest,
+    request: &ValueLockRequest,
     mode: LockMode,
 ) -> Result<()> {
-    let order = advisory_key(layout, wanted.index, &[]);
-    let many = inner.value_locks.add_and_check_limit(wanted.keys.len());
+    let index_lock_key = advisory_key(layout, request.index, &[]);
+    let is_over_limit = inner.value_locks.add_and_check_limit(request.keys.len());
     // A shared lookup locks the rows that it finds and does not rely on a value being absent, so it can skip value
     // locks beyond the limit.
-    if wanted.keys.is_empty() || (many && (wanted.is_locally_unique || mode == LockMode::Shared)) {
+    if request.keys.is_empty() || (is_over_limit && (request.is_locally_unique || mode == LockMode::Shared)) {
         return Ok(());
     }
     let function =
         |mode| if mode == LockMode::Shared { "pg_advisory_xact_lock_shared" } else { "pg_advisory_xact_lock" };
-    let lock_order = |mode| async move {
+    let lock_whole_index = |mode| async move {
         let sql = format!("SELECT {}($1)", function(mode));
-        inner.record_failure(link.query(&sql, &[(&order, Type::INT8)]).await).map(drop)
+        inner.record_failure(conn.query(&sql, &[(&index_lock_key, Type::INT8)]).await).map(drop)
     };
-    if !wanted.is_locally_unique && inner.value_locks.lock_index(order.cast_unsigned(), many, lock_order).await? {
+    if !request.is_locally_unique
+        && inner.value_locks.lock_index(index_lock_key.cast_unsigned(), is_over_limit, lock_whole_index).await?
+    {
         return Ok(());
     }
     let sql = format!("SELECT {}(k) FROM unnest($1) AS k", function(mode));
-    inner.record_failure(link.query(&sql, &[(&wanted.keys, Type::INT8_ARRAY)]).await)?;
+    inner.record_failure(conn.query(&sql, &[(&request.keys, Type::INT8_ARRAY)]).await)?;
     Ok(())
 }
 
 /// Returns the advisory lock key of an index value.
 fn advisory_key(layout: &Layout, index: Option<IndexId>, values: &[Value]) -> i64 {
-    index_columns::lock_number(&layout.table, index, values).cast_signed()
+    index_columns::lock_id(&layout.table, index, values).cast_signed()
 }

@@ -3,7 +3,7 @@
 //! Invariant: each check is one read-only statement that needs no privileges. `synchronous_commit` is not checked,
 //! because Atoll overrides a default of `off` when it opens a connection (see the `pool` module).
 
-use super::connection::Link;
+use super::connection::SiteConnection;
 use super::layout::{Layout, quote};
 use super::site::SharedSite;
 use crate::site::member::{self, UnmetRequirement};
@@ -37,7 +37,7 @@ const TABLE_PROBLEMS_SQL: &str = "WITH RECURSIVE below(id) AS ( \
 
 /// Checks that the database accepts writes, flushes commits, and does not replicate from another server.
 pub(super) async fn check_server(site: &SharedSite) -> Result<()> {
-    let rows = Link::autocommit(&site.control).await?.query(SERVER_STATUS_SQL, &[]).await?;
+    let rows = SiteConnection::autocommit(&site.control).await?.query(SERVER_STATUS_SQL, &[]).await?;
     let row = rows.first().ok_or_else(|| Error::internal("site did not return its settings"))?;
     let mut problems = vec![];
     if cell(row, 0)? {
@@ -69,8 +69,10 @@ pub(super) async fn check_server(site: &SharedSite) -> Result<()> {
 
 /// Checks that a table has no triggers, rules or foreign keys, and is not unlogged.
 pub(super) async fn check_table(site: &SharedSite, layout: &Layout) -> Result<()> {
-    let rows =
-        Link::autocommit(&site.control).await?.query(TABLE_PROBLEMS_SQL, &[(&layout.relation, Type::TEXT)]).await?;
+    let rows = SiteConnection::autocommit(&site.control)
+        .await?
+        .query(TABLE_PROBLEMS_SQL, &[(&layout.relation, Type::TEXT)])
+        .await?;
     let problem = |row| Ok(UnmetRequirement::new(cell::<&str>(row, 0)?).with_fix(cell::<&str>(row, 1)?));
     member::check_table_requirements(
         &site.name,
@@ -79,6 +81,6 @@ pub(super) async fn check_table(site: &SharedSite, layout: &Layout) -> Result<()
     )
 }
 
-fn cell<'a, T: FromSql<'a>>(row: &'a Row, at: usize) -> Result<T> {
-    row.try_get(at).map_err(|e| Error::internal(format!("could not decode row from site: {e}")))
+fn cell<'a, T: FromSql<'a>>(row: &'a Row, column: usize) -> Result<T> {
+    row.try_get(column).map_err(|e| Error::internal(format!("could not decode row from site: {e}")))
 }

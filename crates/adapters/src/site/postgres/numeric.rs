@@ -24,11 +24,11 @@ pub(super) fn encode(unscaled: i128, scale: i8, out: &mut BytesMut) {
     let display_scale = scale;
     // Groups are aligned at the decimal point. The last group is padded with zeros separately, to avoid overflow.
     let padding = (DIGITS_PER_GROUP - scale.rem_euclid(DIGITS_PER_GROUP)) % DIGITS_PER_GROUP;
-    let lowest = 10u128.pow((DIGITS_PER_GROUP - padding) as u32);
+    let last_group_base = 10u128.pow((DIGITS_PER_GROUP - padding) as u32);
     let mut groups = vec![];
     if padding > 0 {
-        groups.push((magnitude % lowest) as u16 * 10u16.pow(padding as u32));
-        magnitude /= lowest;
+        groups.push((magnitude % last_group_base) as u16 * 10u16.pow(padding as u32));
+        magnitude /= last_group_base;
     }
     while magnitude > 0 {
         groups.push((magnitude % BASE as u128) as u16);
@@ -51,8 +51,8 @@ pub(super) fn encode(unscaled: i128, scale: i8, out: &mut BytesMut) {
 /// # Errors
 /// `NumericOutOfRange` if it is not such a multiple, is too large, or is NaN or infinite.
 pub(super) fn decode(bytes: &[u8], scale: i8) -> Result<i128> {
-    let word = |at: usize| -> Result<u16> {
-        let pair = bytes.get(at * 2..at * 2 + 2).ok_or_else(malformed)?;
+    let word = |index: usize| -> Result<u16> {
+        let pair = bytes.get(index * 2..index * 2 + 2).ok_or_else(malformed)?;
         Ok(u16::from_be_bytes([pair[0], pair[1]]))
     };
     let (count, weight, sign) = (usize::from(word(0)?), i32::from(word(1)? as i16), word(2)?);
@@ -60,11 +60,11 @@ pub(super) fn decode(bytes: &[u8], scale: i8) -> Result<i128> {
         return Err(out_of_range("NaN and infinity are not supported"));
     }
     let mut value: i128 = 0;
-    for at in 0..count {
-        let group = i128::from(word(4 + at)?);
+    for index in 0..count {
+        let group = i128::from(word(4 + index)?);
         // The group counts multiples of `10000^(weight - index)`. `shift` is its distance in digits from the last digit
         // of the result.
-        let shift = (weight - at as i32) * DIGITS_PER_GROUP + i32::from(scale);
+        let shift = (weight - index as i32) * DIGITS_PER_GROUP + i32::from(scale);
         let scaled = if shift >= 0 {
             10i128.checked_pow(shift as u32).and_then(|p| group.checked_mul(p))
         } else {

@@ -3,7 +3,7 @@
 //! Invariant: the password in the URL never appears in `Debug` output or in an error. Errors name the invalid option
 //! but do not quote the URL.
 
-use crate::site::limits::{Limits, invalid};
+use crate::site::limits::{Limits, invalid_option};
 use atoll_model::{Result, Site};
 use atoll_tls as tls;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode};
 
 /// Returns the valid option names, in the order in which errors list them.
-fn names() -> Vec<&'static str> {
+fn option_names() -> Vec<&'static str> {
     ["url", "schema"].into_iter().chain(Limits::NAMES).collect()
 }
 
@@ -38,28 +38,28 @@ impl PostgresOptions {
     ///
     /// # Errors
     /// `InvalidParameterValue`, naming the invalid option.
-    pub fn of(site: &Site) -> Result<Self> {
+    pub fn from_site(site: &Site) -> Result<Self> {
         Self::parse(&site.options)
     }
 
     fn parse(options: &BTreeMap<String, String>) -> Result<Self> {
-        if let Some(unknown) = options.keys().find(|name| !names().contains(&name.as_str())) {
-            return Err(invalid(format!("unrecognized site option \"{unknown}\""))
-                .hint(format!("Valid options for engine postgres are: {}.", names().join(", "))));
+        if let Some(unknown) = options.keys().find(|name| !option_names().contains(&name.as_str())) {
+            return Err(invalid_option(format!("unrecognized site option \"{unknown}\""))
+                .hint(format!("Valid options for engine postgres are: {}.", option_names().join(", "))));
         }
         let url = options.get("url").ok_or_else(|| {
-            invalid("site option \"url\" is required for engine postgres".into())
+            invalid_option("site option \"url\" is required for engine postgres".into())
                 .hint("OPTIONS (url 'postgres://user:password@host/database')")
         })?;
         let (tls, rest) =
-            tls::Options::take(url).map_err(|reason| invalid(format!("site option \"url\": {reason}")))?;
+            tls::Options::take(url).map_err(|reason| invalid_option(format!("site option \"url\": {reason}")))?;
         let config = config(&rest)?;
         let limits = Limits::from_options(options, config.get_connect_timeout().copied())?;
         Ok(PostgresOptions {
             tls,
             schema: schema(options.get("schema"))?,
             limits,
-            config: defaults(config, limits.connect_timeout),
+            config: with_connection_defaults(config, limits.connect_timeout),
         })
     }
 
@@ -67,9 +67,9 @@ impl PostgresOptions {
     pub(super) fn set_owner_marker(&mut self, owner: &str) {
         // PostgreSQL 16 escapes each non-ASCII byte as four characters and truncates long names, which could cut off
         // the marker.
-        let given = self.config.get_application_name().unwrap_or_default().chars();
-        let room = MAX_IDENTIFIER_BYTES.saturating_sub(owner.len() + 3);
-        let rest: String = given.map(|c| if matches!(c, ' '..='~') { c } else { '?' }).take(room).collect();
+        let base_name = self.config.get_application_name().unwrap_or_default().chars();
+        let max_length = MAX_IDENTIFIER_BYTES.saturating_sub(owner.len() + 3);
+        let rest: String = base_name.map(|c| if matches!(c, ' '..='~') { c } else { '?' }).take(max_length).collect();
         let name = format!("{rest} [{owner}]");
         self.config.application_name(name);
     }
@@ -104,20 +104,20 @@ fn config(url: &str) -> Result<Config> {
         let reason = std::error::Error::source(&e).map(ToString::to_string).unwrap_or_default();
         let reason =
             if reason.contains('`') || reason.starts_with("unknown") { reason } else { "malformed URL".to_owned() };
-        invalid(format!("site option \"url\": {reason}"))
+        invalid_option(format!("site option \"url\": {reason}"))
             .hint("postgres://user:password@host:port/database?sslmode=require")
     })?;
     if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
-        return Err(invalid("site option \"url\": host is missing".into()));
+        return Err(invalid_option("site option \"url\": host is missing".into()));
     }
     if config.get_user().is_none() {
-        return Err(invalid("site option \"url\": user name is missing".into()));
+        return Err(invalid_option("site option \"url\": user name is missing".into()));
     }
     Ok(config)
 }
 
 /// Applies connection defaults. Unless the URL overrides them, a dead peer is detected within a minute.
-fn defaults(mut config: Config, connect_timeout: Duration) -> Config {
+fn with_connection_defaults(mut config: Config, connect_timeout: Duration) -> Config {
     config.connect_timeout(connect_timeout);
     // As in libpq, connections over Unix-domain sockets are not encrypted.
     if config.get_hostaddrs().is_empty() && config.get_hosts().iter().all(|host| matches!(host, Host::Unix(_))) {
@@ -140,7 +140,7 @@ fn defaults(mut config: Config, connect_timeout: Duration) -> Config {
 fn schema(text: Option<&String>) -> Result<String> {
     let name = text.map_or("atoll", String::as_str);
     if name.is_empty() || name.len() > MAX_IDENTIFIER_BYTES || name.contains('\0') || name.starts_with("pg_") {
-        return Err(invalid(format!("site option \"schema\": {name:?} is not a valid schema name")));
+        return Err(invalid_option(format!("site option \"schema\": {name:?} is not a valid schema name")));
     }
     Ok(name.to_owned())
 }
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn errors_name_the_invalid_option() {
         let url = ("url", "postgres://app:s3cret@h/d");
-        for (options, named) in [
+        for (options, expected) in [
             (&[][..], "\"url\""),
             (&[url, ("colour", "red")], "\"colour\""),
             (&[url, ("pool_size", "0")], "\"pool_size\""),
@@ -199,9 +199,9 @@ mod tests {
             (&[("url", "mysql://app:s3cret@h/d")], "\"url\""),
             (&[("url", "postgres://h/d")], "user"),
         ] {
-            let error = parse(options).expect_err(named);
+            let error = parse(options).expect_err(expected);
             assert_eq!(error.kind(), ErrorKind::InvalidParameterValue);
-            assert!(error.message().contains(named), "{error}");
+            assert!(error.message().contains(expected), "{error}");
             assert!(!format!("{error:?}").contains("s3cret"), "{error:?}");
         }
     }

@@ -42,13 +42,13 @@ impl Connector {
              set_config('synchronous_commit', COALESCE(NULLIF(current_setting('synchronous_commit'), 'off'), 'local'), false)",
             BranchOptions::LOCK_TIMEOUT.as_millis()
         );
-        let response = client.simple_query(&sql).await.map_err(|e| self.site.error(&e))?;
+        let response = client.simple_query(&sql).await.map_err(|e| self.site.convert_postgres_error(&e))?;
         let row = response.iter().find_map(|message| match message {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
         });
-        let process = row.and_then(|row| row.get(0)).and_then(|process| process.parse().ok());
-        process.ok_or_else(|| self.site.unavailable("could not apply session settings"))
+        let backend_pid = row.and_then(|row| row.get(0)).and_then(|backend_pid| backend_pid.parse().ok());
+        backend_pid.ok_or_else(|| self.site.unavailable("could not apply session settings"))
     }
 }
 
@@ -71,8 +71,8 @@ impl pool::Connector for Connector {
                 tracing::debug!(site = site.0, %error, "connection to site was closed");
             }
         });
-        let process = self.configure_session(&client).await?;
-        Ok(Connection::new(client, process, tls))
+        let backend_pid = self.configure_session(&client).await?;
+        Ok(Connection::new(client, backend_pid, tls))
     }
 
     fn is_closed(&self, connection: &Connection) -> bool {

@@ -10,16 +10,16 @@ impl Dialect for Layout {
         &self.table
     }
 
-    fn equality_operand(&self, at: usize) -> String {
-        self.column(at).to_owned()
+    fn equality_operand(&self, position: usize) -> String {
+        self.column(position).to_owned()
     }
 
-    fn ordered(&self, at: usize) -> String {
-        Layout::ordered(self, at)
+    fn ordering_operand(&self, position: usize) -> String {
+        Layout::ordered(self, position)
     }
 
-    fn is_comparable(&self, at: usize) -> bool {
-        !matches!(self.ty(at), SqlType::Json | SqlType::Jsonb | SqlType::Array(_))
+    fn is_comparable(&self, position: usize) -> bool {
+        !matches!(self.ty(position), SqlType::Json | SqlType::Jsonb | SqlType::Array(_))
     }
 
     fn parameter(&self, _: usize, number: usize) -> String {
@@ -33,6 +33,6 @@ pub(super) fn parameters<'a>(values: &'a [(SqlType, Value)]) -> Vec<Param<'a>> {
 }
 
 /// Pairs each parameter with its PostgreSQL type, as the driver requires.
-pub(super) fn typed<'a>(parameters: &'a [Param<'_>]) -> Vec<Parameter<'a>> {
+pub(super) fn with_pg_types<'a>(parameters: &'a [Param<'_>]) -> Vec<Parameter<'a>> {
     parameters.iter().map(|p| (p as _, super::values::param_type(p.0))).collect()
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// The SQL for a pushed-down query.
 pub(super) struct Statement {
     /// The layout of the first source, for error messages.
-    pub(super) first: Arc<Layout>,
+    pub(super) first_layout: Arc<Layout>,
     /// The SQL text, which has no parameters.
     pub(super) sql: String,
     /// The variant to use if adopted columns have different collations, which PostgreSQL cannot resolve.
@@ -34,7 +34,7 @@ impl Statement {
     pub(super) fn new(query: &SiteQuery, layout: impl Fn(&Replica) -> Result<Arc<Layout>>) -> Result<Self> {
         let layouts = query.sources.iter().map(|source| layout(&source.replica)).collect::<Result<Vec<_>>>()?;
         check_single_replica_sources(query)?;
-        let first = layouts.first().cloned().ok_or_else(|| Error::internal("query has no source table"))?;
+        let first_layout = layouts.first().cloned().ok_or_else(|| Error::internal("query has no source table"))?;
         let select = |explicit_collations: bool| {
             let source = |layout: &Arc<Layout>| Source {
                 relation: layout.relation.clone(),
@@ -43,11 +43,15 @@ impl Statement {
             };
             Writer(layouts.iter().map(source).collect()).select(query, &[], "")
         };
-        let texts = layouts.iter().flat_map(|layout| &layout.table.columns).filter(|column| is_text(&column.ty));
-        let may_mix = texts.count() > 1 && layouts.iter().any(|layout| layout.adopted);
+        let text_columns = layouts.iter().flat_map(|layout| &layout.table.columns).filter(|column| is_text(&column.ty));
+        let may_mix_collations = text_columns.count() > 1 && layouts.iter().any(|layout| layout.adopted);
         let sql = select(false)?;
-        let mixed = if may_mix { Some(select(true)?).filter(|other| *other != sql) } else { None };
-        Ok(Statement { first, sql, collated: mixed.map(|sql| CollatedStatement { sources: layouts, sql }) })
+        let collated_sql = if may_mix_collations { Some(select(true)?).filter(|other| *other != sql) } else { None };
+        Ok(Statement {
+            first_layout,
+            sql,
+            collated: collated_sql.map(|sql| CollatedStatement { sources: layouts, sql }),
+        })
     }
 }
 
@@ -77,7 +81,7 @@ impl Writer {
     }
 
     /// Writes an expression for use in an ordering comparison. Text gets the `C` collation.
-    fn bytewise(&self, expr: &SiteExpr) -> Result<String> {
+    fn bytewise_expr(&self, expr: &SiteExpr) -> Result<String> {
         let sql = self.expr(expr)?;
         Ok(if is_text(&expr.ty()) { format!("{sql} COLLATE \"C\"") } else { sql })
     }
@@ -111,7 +115,7 @@ impl SqlWriter for Writer {
     fn compare(&self, operator: Comparison, left: &SiteExpr, right: &SiteExpr) -> Result<String> {
         let (left, right) = match operator {
             Comparison::Equal | Comparison::NotEqual => (self.expr(left)?, self.expr(right)?),
-            _ => (self.bytewise(left)?, self.bytewise(right)?),
+            _ => (self.bytewise_expr(left)?, self.bytewise_expr(right)?),
         };
         Ok(format!("({left} {} {right})", comparison(operator)))
     }
@@ -134,7 +138,7 @@ impl SqlWriter for Writer {
     fn aggregate(&self, function: Aggregate, argument: Option<&SiteExpr>, distinct: bool) -> Result<String> {
         let argument = match argument {
             None => "*".to_owned(),
-            Some(argument) if matches!(function, Aggregate::Min | Aggregate::Max) => self.bytewise(argument)?,
+            Some(argument) if matches!(function, Aggregate::Min | Aggregate::Max) => self.bytewise_expr(argument)?,
             Some(argument) => self.expr(argument)?,
         };
         let name = match function {
@@ -163,11 +167,11 @@ impl SqlWriter for Writer {
     fn sort_key(&self, key: &SortKey) -> Result<String> {
         let direction = if key.descending { " DESC" } else { "" };
         let nulls = if key.nulls_first { "FIRST" } else { "LAST" };
-        Ok(format!("{}{direction} NULLS {nulls}", self.bytewise(&key.expr)?))
+        Ok(format!("{}{direction} NULLS {nulls}", self.bytewise_expr(&key.expr)?))
     }
 
     fn one_group(&self, query: &SiteQuery) -> &'static str {
-        let aggregates = query.outputs.iter().any(|output| matches!(output.expr, SiteExpr::Aggregate { .. }));
-        if aggregates && query.having.is_empty() { "" } else { " GROUP BY ()" }
+        let has_aggregates = query.outputs.iter().any(|output| matches!(output.expr, SiteExpr::Aggregate { .. }));
+        if has_aggregates && query.having.is_empty() { "" } else { " GROUP BY ()" }
     }
 }

@@ -5,9 +5,9 @@
 //! transaction could have returned. Only single-column keys whose equality is bytewise are batched.
 
 use super::branch::decode_columns;
-use super::connection::Link;
+use super::connection::SiteConnection;
 use super::layout::Layout;
-use super::predicate::typed;
+use super::predicate::with_pg_types;
 use super::site::SharedSite;
 use super::values::Param;
 use crate::per_event_loop::PerEventLoop;
@@ -46,26 +46,27 @@ struct Reader {
 
 impl PointReaders {
     /// Returns the reader for the requested columns, or the one for all columns if there are too many readers.
-    fn reader(&self, layout: &Layout, wanted: &[usize]) -> Arc<Reader> {
+    fn reader(&self, layout: &Layout, requested_columns: &[usize]) -> Arc<Reader> {
         let is_full = {
             let readers = self.by_columns.read();
-            if let Some(reader) = readers.get(wanted) {
+            if let Some(reader) = readers.get(requested_columns) {
                 return reader.clone();
             }
             readers.len() >= MAX_READERS
         };
         if is_full {
-            let all = || Arc::new(Reader::new(layout, &(0..layout.table.columns.len()).collect::<Vec<_>>()));
-            return self.all_columns.get_or_init(all).clone();
+            let new_all_columns_reader =
+                || Arc::new(Reader::new(layout, &(0..layout.table.columns.len()).collect::<Vec<_>>()));
+            return self.all_columns.get_or_init(new_all_columns_reader).clone();
         }
-        let new = || Arc::new(Reader::new(layout, wanted));
-        self.by_columns.write().entry(wanted.into()).or_insert_with(new).clone()
+        let new_reader = || Arc::new(Reader::new(layout, requested_columns));
+        self.by_columns.write().entry(requested_columns.into()).or_insert_with(new_reader).clone()
     }
 }
 
 impl Reader {
-    fn new(layout: &Layout, wanted: &[usize]) -> Self {
-        let mut columns = [wanted, &layout.key].concat();
+    fn new(layout: &Layout, requested_columns: &[usize]) -> Self {
+        let mut columns = [requested_columns, &layout.key].concat();
         columns.sort_unstable();
         columns.dedup();
         Reader {
@@ -78,27 +79,32 @@ impl Reader {
 
     /// Returns the SELECT statement for a condition.
     fn statement(&self, layout: &Layout, condition: &str) -> String {
-        format!("SELECT {} FROM {} WHERE {condition}", layout.list(&self.columns), layout.relation)
+        format!("SELECT {} FROM {} WHERE {condition}", layout.column_list(&self.columns), layout.relation)
     }
 }
 
 /// Returns the row with the given key. Columns that are neither requested nor part of the key are NULL.
-pub(super) async fn read(site: &SharedSite, layout: &Layout, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
+pub(super) async fn read(
+    site: &SharedSite,
+    layout: &Layout,
+    key: &[Value],
+    requested_columns: &[usize],
+) -> Result<Option<Row>> {
     if key.len() != layout.key.len() || key.iter().any(Value::is_null) {
         return Ok(None);
     }
-    let reader = &*layout.reads.reader(layout, wanted);
+    let reader = &*layout.point_readers.reader(layout, requested_columns);
     match key {
         [only] if is_batchable(layout) => {
-            let batcher = reader.batcher.get_or(|| Batcher::with_expected_callers(EXPECTED_CALLERS.get()));
-            batcher.submit(only.clone(), |keys| several(site, layout, reader, keys)).await
+            let batcher = reader.batcher.get_or_insert_with(|| Batcher::with_expected_callers(EXPECTED_CALLERS.get()));
+            batcher.submit(only.clone(), |keys| read_batch(site, layout, reader, keys)).await
         }
-        _ => one(site, layout, reader, key).await,
+        _ => read_one(site, layout, reader, key).await,
     }
 }
 
 fn is_batchable(layout: &Layout) -> bool {
-    layout.key.iter().all(|at| match layout.ty(*at) {
+    layout.key.iter().all(|position| match layout.ty(*position) {
         SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Uuid => true,
         // An adopted table's collation may treat different strings as equal.
         SqlType::Text | SqlType::Varchar(_) => !layout.adopted,
@@ -106,33 +112,34 @@ fn is_batchable(layout: &Layout) -> bool {
     })
 }
 
-async fn one(site: &SharedSite, layout: &Layout, reader: &Reader, key: &[Value]) -> Result<Option<Row>> {
+async fn read_one(site: &SharedSite, layout: &Layout, reader: &Reader, key: &[Value]) -> Result<Option<Row>> {
     let sql = reader.single_key_sql.get_or_init(|| reader.statement(layout, &layout.key_condition));
-    let parameters: Vec<Param<'_>> = layout.key.iter().zip(key).map(|(at, v)| Param(layout.ty(*at), v)).collect();
+    let parameters: Vec<Param<'_>> =
+        layout.key.iter().zip(key).map(|(position, v)| Param(layout.ty(*position), v)).collect();
     Ok(run_select(site, layout, reader, sql, &parameters).await?.pop())
 }
 
-async fn several(site: &SharedSite, layout: &Layout, reader: &Reader, keys: Vec<Value>) -> Vec<Result<Option<Row>>> {
+async fn read_batch(site: &SharedSite, layout: &Layout, reader: &Reader, keys: Vec<Value>) -> Vec<Result<Option<Row>>> {
     if let [only] = keys.as_slice() {
-        return vec![one(site, layout, reader, std::slice::from_ref(only)).await];
+        return vec![read_one(site, layout, reader, std::slice::from_ref(only)).await];
     }
     match fetch_by_keys(site, layout, reader, &keys).await {
-        Ok(rows) => keys.iter().map(|key| Ok(row_of(&rows, layout.key[0], key))).collect(),
+        Ok(rows) => keys.iter().map(|key| Ok(find_row(&rows, layout.key[0], key))).collect(),
         Err(error) => keys.iter().map(|_| Err(error.clone())).collect(),
     }
 }
 
 /// Fetches the existing rows for two or more keys, in any order.
 async fn fetch_by_keys(site: &SharedSite, layout: &Layout, reader: &Reader, keys: &[Value]) -> Result<Vec<Row>> {
-    let at = layout.key[0];
+    let position = layout.key[0];
     let size = keys.len().next_power_of_two();
     let sql = reader.batch_sql[size.trailing_zeros() as usize - 1].get_or_init(|| {
         let list = (1..=size).map(|n| format!("${n}")).collect::<Vec<_>>().join(", ");
-        reader.statement(layout, &format!("{} IN ({list})", layout.column(at)))
+        reader.statement(layout, &format!("{} IN ({list})", layout.column(position)))
     });
     // Pad the list by repeating the last key.
     let padded = keys.iter().chain(std::iter::repeat(&keys[keys.len() - 1])).take(size);
-    let parameters: Vec<Param<'_>> = padded.map(|key| Param(layout.ty(at), key)).collect();
+    let parameters: Vec<Param<'_>> = padded.map(|key| Param(layout.ty(position), key)).collect();
     run_select(site, layout, reader, sql, &parameters).await
 }
 
@@ -143,11 +150,11 @@ async fn run_select(
     sql: &str,
     parameters: &[Param<'_>],
 ) -> Result<Vec<Row>> {
-    let link = Link::autocommit(&site.pool).await?;
-    let rows = link.query(sql, &typed(parameters)).await?;
+    let conn = SiteConnection::autocommit(&site.pool).await?;
+    let rows = conn.query(sql, &with_pg_types(parameters)).await?;
     rows.iter().map(|row| decode_columns(layout, row, 0, reader.columns.iter().copied())).collect()
 }
 
-fn row_of(rows: &[Row], at: usize, key: &Value) -> Option<Row> {
-    rows.iter().find(|row| row[at].matches(key)).cloned()
+fn find_row(rows: &[Row], position: usize, key: &Value) -> Option<Row> {
+    rows.iter().find(|row| row[position].matches(key)).cloned()
 }

@@ -7,9 +7,9 @@
 
 use super::adopt;
 use super::branch::{BranchInner, decode_row};
-use super::connection::Link;
+use super::connection::SiteConnection;
 use super::layout::Layout;
-use super::predicate::{parameters, typed};
+use super::predicate::{parameters, with_pg_types};
 use super::query::{CollatedStatement, Statement};
 use super::types;
 use super::values::{Param, Raw};
@@ -44,13 +44,14 @@ pub(super) async fn get(inner: &Arc<BranchInner>, layout: &Layout, key: &[Value]
     if key.len() != layout.key.len() || key.iter().any(Value::is_null) {
         return Ok(None);
     }
-    if let Some(row) = inner.own.read(layout, key) {
+    if let Some(row) = inner.last_write.read(layout, key) {
         return Ok(Some(row));
     }
-    let link = inner.untracked_reader().await?;
+    let conn = inner.transaction_for_untracked_read().await?;
     let sql = format!("SELECT {} FROM {} WHERE {}", layout.columns, layout.relation, layout.key_condition);
-    let parameters: Vec<Param<'_>> = layout.key.iter().zip(key).map(|(at, v)| Param(layout.ty(*at), v)).collect();
-    let rows = inner.record_table_failure(layout, link.query(&sql, &typed(&parameters)).await)?;
+    let parameters: Vec<Param<'_>> =
+        layout.key.iter().zip(key).map(|(position, v)| Param(layout.ty(*position), v)).collect();
+    let rows = inner.record_table_failure(layout, conn.query(&sql, &with_pg_types(&parameters)).await)?;
     rows.first().map(|row| decode_row(layout, row, 0)).transpose()
 }
 
@@ -70,10 +71,10 @@ pub(super) fn query(inner: Arc<BranchInner>, query: &SiteQuery, statement: State
         values: vec![],
         batch_size: query.batch_size.max(1),
         limit: query.limit.and_then(|n| usize::try_from(n).ok()),
-        layout: statement.first,
+        layout: statement.first_layout,
         sql: statement.sql,
     };
-    let opened = async move {
+    let open_stream = async move {
         if let Some(CollatedStatement { sources, sql }) = statement.collated
             && adopt::have_different_collations(&inner, &sources).await?
         {
@@ -81,7 +82,7 @@ pub(super) fn query(inner: Arc<BranchInner>, query: &SiteQuery, statement: State
         }
         open(inner, plan).await
     };
-    stream::once(opened).try_flatten().boxed()
+    stream::once(open_stream).try_flatten().boxed()
 }
 
 /// The statement that a scan runs, and its output schema.
@@ -110,18 +111,19 @@ impl Plan {
             }
         } else {
             let direction = if request.reverse { " DESC" } else { "" };
-            let order: Vec<String> = order.iter().map(|at| format!("{}{direction}", layout.ordered(*at))).collect();
+            let order: Vec<String> =
+                order.iter().map(|position| format!("{}{direction}", layout.ordered(*position))).collect();
             format!(
                 "SELECT {} FROM {}{condition} ORDER BY {}{limit}",
-                layout.list(&request.columns),
+                layout.column_list(&request.columns),
                 layout.relation,
                 order.join(", ")
             )
         };
         Ok(Plan {
-            names: request.columns.iter().map(|at| layout.table.columns[*at].name.clone()).collect(),
-            types: request.columns.iter().map(|at| layout.ty(*at).clone()).collect(),
-            schema: layout.arrow(&request.columns),
+            names: request.columns.iter().map(|position| layout.table.columns[*position].name.clone()).collect(),
+            types: request.columns.iter().map(|position| layout.ty(*position).clone()).collect(),
+            schema: layout.arrow_schema(&request.columns),
             batch_size: request.batch_size.max(1),
             limit: request.limit,
             layout,
@@ -139,36 +141,36 @@ impl Plan {
 }
 
 async fn open(inner: Arc<BranchInner>, plan: Plan) -> Result<BatchStream> {
-    let (link, needs_snapshot) = inner.reader().await?;
+    let (conn, needs_snapshot) = inner.transaction_for_read().await?;
     if needs_snapshot {
-        inner.record_snapshot(&link).await?;
+        inner.record_snapshot(&conn).await?;
     }
     if plan.names.is_empty() {
-        return count(&inner, &link, plan).await;
+        return stream_row_count(&inner, &conn, plan).await;
     }
     if plan.limit.is_some_and(|n| n <= MAX_ROWS_WITHOUT_CURSOR) {
         let params = parameters(&plan.values);
-        let rows = inner.record_table_failure(&plan.layout, link.query(&plan.sql, &typed(&params)).await)?;
-        let batches = rows.chunks(plan.batch_size).map(|rows| batch(&plan, rows)).collect::<Vec<_>>();
+        let rows = inner.record_table_failure(&plan.layout, conn.query(&plan.sql, &with_pg_types(&params)).await)?;
+        let batches = rows.chunks(plan.batch_size).map(|rows| build_batch(&plan, rows)).collect::<Vec<_>>();
         return Ok(stream::iter(batches).boxed());
     }
-    let cursor = Cursor::open(inner, link, plan);
+    let cursor = Cursor::open(inner, conn, plan);
     Ok(stream::try_unfold(cursor, |mut cursor| async move { Ok(cursor.next().await?.map(|batch| (batch, cursor))) })
         .boxed())
 }
 
-fn batch(plan: &Plan, rows: &[tokio_postgres::Row]) -> Result<RecordBatch> {
+fn build_batch(plan: &Plan, rows: &[tokio_postgres::Row]) -> Result<RecordBatch> {
     let mut batch = Batch::new(plan.schema.clone(), &plan.types);
     for row in rows {
         plan.check_types(row.columns())?;
-        batch.push((0..plan.types.len()).map(|at| raw(row, at)))?;
+        batch.push((0..plan.types.len()).map(|position| raw_value(row, position)))?;
     }
     batch.finish()
 }
 
-async fn count(inner: &BranchInner, link: &Link, plan: Plan) -> Result<BatchStream> {
+async fn stream_row_count(inner: &BranchInner, conn: &SiteConnection, plan: Plan) -> Result<BatchStream> {
     let params = parameters(&plan.values);
-    let rows = inner.record_table_failure(&plan.layout, link.query(&plan.sql, &typed(&params)).await)?;
+    let rows = inner.record_table_failure(&plan.layout, conn.query(&plan.sql, &with_pg_types(&params)).await)?;
     let count: i64 = rows.first().and_then(|row| row.try_get(0).ok()).unwrap_or_default();
     let rows = usize::try_from(count).unwrap_or_default();
     Ok(stream::iter(columns::zero_column_batches(plan.schema, rows, plan.batch_size)).boxed())
@@ -177,7 +179,7 @@ async fn count(inner: &BranchInner, link: &Link, plan: Plan) -> Result<BatchStre
 /// A cursor at the site, and the page that is being fetched.
 struct Cursor {
     inner: Arc<BranchInner>,
-    link: Arc<Link>,
+    conn: Arc<SiteConnection>,
     plan: Arc<Plan>,
     name: String,
     /// The number of savepoint rollbacks when the cursor was opened, for [`BranchInner::close_cursor`].
@@ -195,15 +197,15 @@ struct Page {
 }
 
 impl Cursor {
-    fn open(inner: Arc<BranchInner>, link: Arc<Link>, plan: Plan) -> Self {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let name = format!("atoll_{}", NUMBER.fetch_add(1, Ordering::Relaxed));
+    fn open(inner: Arc<BranchInner>, conn: Arc<SiteConnection>, plan: Plan) -> Self {
+        static NEXT_CURSOR_ID: AtomicU64 = AtomicU64::new(0);
+        let name = format!("atoll_{}", NEXT_CURSOR_ID.fetch_add(1, Ordering::Relaxed));
         let plan = Arc::new(plan);
-        let prefetch = send_and_spawn(declare_and_fetch(link.clone(), plan.clone(), name.clone()));
+        let prefetch = send_and_spawn(declare_and_fetch(conn.clone(), plan.clone(), name.clone()));
         let savepoint_rollbacks = inner.savepoint_rollbacks();
         Cursor {
             inner,
-            link,
+            conn,
             plan,
             name,
             savepoint_rollbacks,
@@ -224,11 +226,11 @@ impl Cursor {
             if page.rows == self.requested_rows {
                 let size = (page.bytes / page.rows).max(1);
                 self.requested_rows = (PAGE_BYTES / size).clamp(1, MAX_PAGE_ROWS);
-                let (link, plan, name) = (self.link.clone(), self.plan.clone(), self.name.clone());
+                let (conn, plan, name) = (self.conn.clone(), self.plan.clone(), self.name.clone());
                 let count = self.requested_rows;
-                self.prefetch = Some(send_and_spawn(async move { fetch(&link, &plan, &name, count).await }));
+                self.prefetch = Some(send_and_spawn(async move { fetch(&conn, &plan, &name, count).await }));
             } else {
-                self.inner.close_cursor(&self.link, &self.name, self.savepoint_rollbacks);
+                self.inner.close_cursor(&self.conn, &self.name, self.savepoint_rollbacks);
             }
             self.ready = page.batches;
         }
@@ -239,7 +241,7 @@ impl Drop for Cursor {
     fn drop(&mut self) {
         if self.prefetch.is_some() {
             // The fetching task still reads its page to the end, which frees the connection.
-            self.inner.close_cursor(&self.link, &self.name, self.savepoint_rollbacks);
+            self.inner.close_cursor(&self.conn, &self.name, self.savepoint_rollbacks);
         }
     }
 }
@@ -255,35 +257,35 @@ fn send_and_spawn(request: impl Future<Output = Result<Page>> + Send + 'static) 
 }
 
 /// Declares the cursor and fetches the first page in one round trip.
-async fn declare_and_fetch(link: Arc<Link>, plan: Arc<Plan>, name: String) -> Result<Page> {
+async fn declare_and_fetch(conn: Arc<SiteConnection>, plan: Arc<Plan>, name: String) -> Result<Page> {
     let params = parameters(&plan.values);
-    let typed = typed(&params);
+    let typed = with_pg_types(&params);
     let sql = format!("DECLARE {name} NO SCROLL CURSOR FOR {}", plan.sql);
-    let declaring = link.await_response(link.client().execute_typed(&sql, &typed));
+    let declaring = conn.await_response(conn.client().execute_typed(&sql, &typed));
     // The order matters, because each request is sent when it is first polled.
-    let (declared, fetched) = future::join(declaring, fetch(&link, &plan, &name, FIRST_PAGE_ROWS)).await;
-    declared?.map_err(|e| link.handle_error(&e))?;
+    let (declared, fetched) = future::join(declaring, fetch(&conn, &plan, &name, FIRST_PAGE_ROWS)).await;
+    declared?.map_err(|e| conn.handle_error(&e))?;
     fetched
 }
 
-async fn fetch(link: &Link, plan: &Plan, name: &str, count: usize) -> Result<Page> {
+async fn fetch(conn: &SiteConnection, plan: &Plan, name: &str, count: usize) -> Result<Page> {
     let sql = format!("FETCH FORWARD {count} FROM {name}");
-    let none: [(&(dyn tokio_postgres::types::ToSql + Sync), tokio_postgres::types::Type); 0] = [];
-    link.await_response(async {
-        let rows = link.client().query_typed_raw(&sql, none).await.map_err(|e| link.handle_error(&e))?;
-        read(link, plan, rows).await
+    let no_parameters: [(&(dyn tokio_postgres::types::ToSql + Sync), tokio_postgres::types::Type); 0] = [];
+    conn.await_response(async {
+        let rows = conn.client().query_typed_raw(&sql, no_parameters).await.map_err(|e| conn.handle_error(&e))?;
+        read_page(conn, plan, rows).await
     })
     .await?
 }
 
-async fn read(link: &Link, plan: &Plan, rows: RowStream) -> Result<Page> {
+async fn read_page(conn: &SiteConnection, plan: &Plan, rows: RowStream) -> Result<Page> {
     let mut rows = std::pin::pin!(rows);
     let mut page = Page { batches: VecDeque::new(), rows: 0, bytes: 0 };
     let mut batch = Batch::new(plan.schema.clone(), &plan.types);
     // Read the result to its end even if a value cannot be decoded.
     let mut decode_error = None;
     while let Some(row) = rows.next().await {
-        let row = row.map_err(|e| link.handle_error(&e))?;
+        let row = row.map_err(|e| conn.handle_error(&e))?;
         if decode_error.is_some() {
             continue;
         }
@@ -293,7 +295,7 @@ async fn read(link: &Link, plan: &Plan, rows: RowStream) -> Result<Page> {
             decode_error = Some(error);
             continue;
         }
-        if let Err(error) = batch.push((0..plan.types.len()).map(|at| raw(&row, at))) {
+        if let Err(error) = batch.push((0..plan.types.len()).map(|position| raw_value(&row, position))) {
             decode_error = Some(error);
             continue;
         }
@@ -313,9 +315,10 @@ async fn read(link: &Link, plan: &Plan, rows: RowStream) -> Result<Page> {
     Ok(page)
 }
 
-fn raw(row: &tokio_postgres::Row, at: usize) -> Result<Option<&[u8]>> {
-    let value =
-        row.try_get::<_, Raw<'_>>(at).map_err(|e| Error::internal(format!("could not decode row from site: {e}")))?;
+fn raw_value(row: &tokio_postgres::Row, position: usize) -> Result<Option<&[u8]>> {
+    let value = row
+        .try_get::<_, Raw<'_>>(position)
+        .map_err(|e| Error::internal(format!("could not decode row from site: {e}")))?;
     Ok(value.0)
 }
 
@@ -327,8 +330,8 @@ pub(super) fn check_types<'a>(
 ) -> Result<()> {
     for ((name, ty), column) in expected.zip(columns) {
         let oid = column.type_().oid();
-        let is_compatible_type =
-            oid == ty.pg_oid() || types::from_site_type(oid, -1).is_some_and(|site| types::is_compatible(&site, ty));
+        let is_compatible_type = oid == ty.pg_oid()
+            || types::from_site_type(oid, -1).is_some_and(|site_type| types::is_compatible(&site_type, ty));
         if !is_compatible_type {
             return Err(Error::new(
                 ErrorKind::DatatypeMismatch,

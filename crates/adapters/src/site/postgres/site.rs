@@ -3,12 +3,12 @@
 //! Invariant: opening a site does not connect, so a site that is down affects only the operations that need it.
 
 use super::branch::PostgresBranch;
-use super::connection::Link;
+use super::connection::SiteConnection;
 use super::layout::{Layout, quote, table_name};
 use super::options::PostgresOptions;
 use super::pool::{self, Pool};
 use super::query::Statement;
-use super::{introspect, marks, member, reads};
+use super::{introspect, member, ownership_markers, reads};
 use crate::site::clock::Clock;
 use crate::site::name::SiteName;
 use crate::site::owner::Owner;
@@ -21,7 +21,7 @@ use atoll_model::{
 use atoll_ports::query::SiteQuery;
 use atoll_ports::site::{
     Branch, BranchOptions, Capacity, FenceTarget, FinishOutcome, FragmentStatistics, ParticipantId, PreparedBranch,
-    PreparedName, Replica, Site, SiteTable, StoredMark,
+    PreparedName, Replica, Site, SiteTable, StoredOwnershipMarker,
 };
 use parking_lot::RwLock;
 use std::collections::HashMap;
@@ -31,17 +31,17 @@ use std::time::Duration;
 use tokio_postgres::types::Type;
 
 /// How long, in milliseconds, a purge waits for readers before it is postponed.
-const PURGE_LOCK_MS: u32 = 500;
+const PURGE_LOCK_TIMEOUT_MS: u32 = 500;
 
 /// The size of the control pool. The pool serves operations that must not wait for transactions, and operations that
 /// transactions wait for.
 const CONTROL_CONNECTIONS: usize = 2;
 
 /// The lock timeout of a statistics query in milliseconds.
-const STATISTICS_LOCK_MS: u32 = 10;
+const STATISTICS_LOCK_TIMEOUT_MS: u32 = 10;
 
 /// The lock timeout for listing a site's tables in milliseconds.
-const INTROSPECT_LOCK_MS: u32 = 2000;
+const INTROSPECT_LOCK_TIMEOUT_MS: u32 = 2000;
 
 /// The interval between checks that terminated connections have ended.
 const TERMINATE_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -74,7 +74,7 @@ impl PostgresSite {
     /// # Errors
     /// `InvalidParameterValue` for invalid options.
     pub fn open(site: &Definition, participant: ParticipantId, owner: Option<Owner>) -> Result<Arc<Self>> {
-        let mut options = PostgresOptions::of(site)?;
+        let mut options = PostgresOptions::from_site(site)?;
         if let Some(owner) = &owner {
             options.set_owner_marker(&owner.own_marker());
         }
@@ -110,14 +110,14 @@ impl SharedSite {
     }
 
     /// Returns the layout of a replica.
-    pub(super) fn layout(&self, at: &Replica) -> Result<Arc<Layout>> {
-        if let Some(layout) = self.layouts.read().get(&at.fragment)
-            && Arc::ptr_eq(&layout.table, &at.table)
+    pub(super) fn layout(&self, replica: &Replica) -> Result<Arc<Layout>> {
+        if let Some(layout) = self.layouts.read().get(&replica.fragment)
+            && Arc::ptr_eq(&layout.table, &replica.table)
         {
             return Ok(layout.clone());
         }
-        let layout = Arc::new(Layout::new(at, &self.options.schema)?);
-        self.layouts.write().insert(at.fragment, layout.clone());
+        let layout = Arc::new(Layout::new(replica, &self.options.schema)?);
+        self.layouts.write().insert(replica.fragment, layout.clone());
         Ok(layout)
     }
 
@@ -127,8 +127,8 @@ impl SharedSite {
     }
 
     /// Begins a transaction on a control connection.
-    async fn control(&self, begin: &str) -> Result<Link> {
-        Link::begin(&self.control, begin).await
+    async fn control(&self, begin: &str) -> Result<SiteConnection> {
+        SiteConnection::begin(&self.control, begin).await
     }
 
     async fn fetch_statistics(&self, fragment: FragmentId) -> Result<()> {
@@ -141,10 +141,11 @@ impl SharedSite {
                    FROM pg_class c LEFT JOIN pg_stat_user_tables s ON s.relid = c.oid WHERE c.oid = to_regclass($1)";
         // `pg_relation_size` waits for DDL on the table, and finishing that DDL's transaction may need this connection.
         // Time out quickly.
-        let link = self.control(&format!("BEGIN READ ONLY; SET LOCAL lock_timeout = {STATISTICS_LOCK_MS}")).await?;
-        let rows = link.query(sql, &[(&relation, Type::TEXT)]).await?;
-        let read = |at: usize| {
-            let number: i64 = rows.first().and_then(|row| row.try_get(at).ok()).unwrap_or_default();
+        let conn =
+            self.control(&format!("BEGIN READ ONLY; SET LOCAL lock_timeout = {STATISTICS_LOCK_TIMEOUT_MS}")).await?;
+        let rows = conn.query(sql, &[(&relation, Type::TEXT)]).await?;
+        let read = |column: usize| {
+            let number: i64 = rows.first().and_then(|row| row.try_get(column).ok()).unwrap_or_default();
             u64::try_from(number).unwrap_or_default()
         };
         let (rows, bytes) = (read(0), read(1));
@@ -186,12 +187,12 @@ impl Site for PostgresSite {
         Ok(Arc::new(PostgresBranch::new(self.shared.clone(), options)))
     }
 
-    async fn read(&self, at: &Replica, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
-        reads::read(&self.shared, &*self.shared.layout(at)?, key, wanted).await
+    async fn read(&self, replica: &Replica, key: &[Value], requested_columns: &[usize]) -> Result<Option<Row>> {
+        reads::read(&self.shared, &*self.shared.layout(replica)?, key, requested_columns).await
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        let known = self.shared.statistics.get_or_refresh(fragment, |runtime| {
+        let cached = self.shared.statistics.get_or_refresh(fragment, |runtime| {
             let shared = self.shared.clone();
             runtime.spawn(async move {
                 if let Err(error) = shared.fetch_statistics(fragment).await {
@@ -200,7 +201,7 @@ impl Site for PostgresSite {
             });
         });
         // Other clients may write to the site, so the modification count must differ on every call.
-        FragmentStatistics { modifications: self.shared.clock().0, ..known }
+        FragmentStatistics { change_version: self.shared.clock().0, ..cached }
     }
 
     fn supports_update_row(&self) -> bool {
@@ -219,9 +220,9 @@ impl Site for PostgresSite {
         let table = format!("{}.{}", quote(&self.shared.options.schema), quote(&table_name(fragment)));
         // Adopted tables have other names and are never dropped. Wait only briefly for readers, because other
         // statements would queue behind the DROP.
-        let link = self.shared.control(&format!("BEGIN; SET LOCAL lock_timeout = {PURGE_LOCK_MS}")).await?;
-        link.execute(&format!("DROP TABLE IF EXISTS {table}; COMMIT")).await?;
-        link.mark_ended();
+        let conn = self.shared.control(&format!("BEGIN; SET LOCAL lock_timeout = {PURGE_LOCK_TIMEOUT_MS}")).await?;
+        conn.execute(&format!("DROP TABLE IF EXISTS {table}; COMMIT")).await?;
+        conn.mark_ended();
         self.shared.layouts.write().remove(&fragment);
         self.shared.statistics.remove(fragment);
         Ok(())
@@ -235,18 +236,19 @@ impl Site for PostgresSite {
                 format!("schema \"{schema}\" of site \"{site}\" is reserved for the tables that Atoll creates"),
             ));
         }
-        let begin =
-            format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL lock_timeout = {INTROSPECT_LOCK_MS}");
-        let link = self.shared.control(&begin).await?;
+        let begin = format!(
+            "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL lock_timeout = {INTROSPECT_LOCK_TIMEOUT_MS}"
+        );
+        let conn = self.shared.control(&begin).await?;
         let schema_exists_sql = "SELECT to_regnamespace($1) IS NOT NULL";
-        let known = link.query(schema_exists_sql, &[(&quote(schema), Type::TEXT)]).await?;
-        if !known.first().is_some_and(|row| row.try_get(0).unwrap_or(false)) {
+        let rows = conn.query(schema_exists_sql, &[(&quote(schema), Type::TEXT)]).await?;
+        if !rows.first().is_some_and(|row| row.try_get(0).unwrap_or(false)) {
             return Err(Error::new(
                 ErrorKind::InvalidSchema,
                 format!("schema \"{schema}\" does not exist at site \"{site}\""),
             ));
         }
-        introspect::tables(&link, &quote(schema)).await
+        introspect::tables(&conn, &quote(schema)).await
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
@@ -254,11 +256,11 @@ impl Site for PostgresSite {
     }
 
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
-        let link = self.shared.control("BEGIN READ ONLY").await?;
+        let conn = self.shared.control("BEGIN READ ONLY").await?;
         // A standby lists prepared transactions only after it is promoted. Check for recovery first, because the list
         // is complete before recovery ends.
         let in_recovery =
-            self.shared.control.with_control_timeout(link.query("SELECT pg_is_in_recovery()", &[])).await?;
+            self.shared.control.with_control_timeout(conn.query("SELECT pg_is_in_recovery()", &[])).await?;
         if !in_recovery.first().is_some_and(|row| matches!(row.try_get(0), Ok(false))) {
             return Err(self
                 .shared
@@ -267,69 +269,75 @@ impl Site for PostgresSite {
         }
         let sql = "SELECT gid, (EXTRACT(EPOCH FROM prepared) * 1000000)::bigint FROM pg_prepared_xacts \
                    WHERE database = current_database() AND starts_with(gid, $1) ORDER BY gid";
-        let listing = link.query(sql, &[(&PreparedName::PREFIX, Type::TEXT)]);
+        let listing = conn.query(sql, &[(&PreparedName::PREFIX, Type::TEXT)]);
         let rows = self.shared.control.with_control_timeout(listing).await?;
         // Skip invalid names, which Atoll cannot have written.
-        let named = |row: &tokio_postgres::Row| {
+        let parse_branch = |row: &tokio_postgres::Row| {
             let name = PreparedName::new(row.try_get::<_, String>(0).ok()?).ok()?;
-            Some(PreparedBranch { name, since: row.try_get(1).ok() })
+            Some(PreparedBranch { name, prepared_at: row.try_get(1).ok() })
         };
-        Ok(rows.iter().filter_map(named).collect())
+        Ok(rows.iter().filter_map(parse_branch).collect())
     }
 
     async fn waits(&self) -> Result<Vec<(u64, u64)>> {
         let sql = "SELECT DISTINCT l.pid::bigint, b.pid::bigint FROM pg_locks l, unnest(pg_blocking_pids(l.pid)) b(pid) \
                    WHERE NOT l.granted";
-        let link = Link::autocommit(&self.shared.control).await?;
-        let rows = self.shared.control.with_control_timeout(link.query(sql, &[])).await?;
+        let conn = SiteConnection::autocommit(&self.shared.control).await?;
+        let rows = self.shared.control.with_control_timeout(conn.query(sql, &[])).await?;
         // Skip blockers without a process. They are prepared transactions, which never wait.
-        let process = |row: &tokio_postgres::Row, at| u64::try_from(row.try_get::<_, i64>(at).ok()?).ok();
-        Ok(rows.iter().filter_map(|row| Some((process(row, 0)?, process(row, 1).filter(|pid| *pid > 0)?))).collect())
+        let backend_pid = |row: &tokio_postgres::Row, column| u64::try_from(row.try_get::<_, i64>(column).ok()?).ok();
+        Ok(rows
+            .iter()
+            .filter_map(|row| Some((backend_pid(row, 0)?, backend_pid(row, 1).filter(|pid| *pid > 0)?)))
+            .collect())
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         // Prefer the main pool, to which the preparing branch has just returned its connection.
-        let link = match Link::try_autocommit(&self.shared.pool).await {
-            Some(link) => link,
-            None => Link::autocommit(&self.shared.control).await?,
+        let conn = match SiteConnection::try_autocommit(&self.shared.pool).await {
+            Some(conn) => conn,
+            None => SiteConnection::autocommit(&self.shared.control).await?,
         };
         let verb = if commit { "COMMIT" } else { "ROLLBACK" };
-        match self.shared.control.with_control_timeout(link.execute(&format!("{verb} PREPARED '{name}'"))).await {
-            Ok(()) => Ok(FinishOutcome::Now),
+        match self.shared.control.with_control_timeout(conn.execute(&format!("{verb} PREPARED '{name}'"))).await {
+            Ok(()) => Ok(FinishOutcome::Resolved),
             Err(error) if error.kind() == ErrorKind::UndefinedObject => Ok(FinishOutcome::Missing),
             Err(error) => Err(error),
         }
     }
 
-    async fn read_mark(&self, name: &str) -> Result<StoredMark> {
-        self.shared.control.with_control_timeout(marks::read(&self.shared, name)).await
+    async fn read_ownership_marker(&self, name: &str) -> Result<StoredOwnershipMarker> {
+        self.shared.control.with_control_timeout(ownership_markers::read(&self.shared, name)).await
     }
 
-    async fn swap_mark(&self, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
-        self.shared.control.with_control_timeout(marks::swap(&self.shared, name, old, new)).await
+    async fn swap_ownership_marker(&self, name: &str, old: Option<&str>, new: &str) -> Result<bool> {
+        self.shared.control.with_control_timeout(ownership_markers::swap(&self.shared, name, old, new)).await
     }
 
     async fn check_member(&self) -> Result<()> {
         self.shared.control.with_control_timeout(member::check_server(&self.shared)).await
     }
 
-    async fn check_member_table(&self, at: &Replica) -> Result<()> {
-        self.shared.control.with_control_timeout(member::check_table(&self.shared, &*self.shared.layout(at)?)).await
+    async fn check_member_table(&self, replica: &Replica) -> Result<()> {
+        self.shared
+            .control
+            .with_control_timeout(member::check_table(&self.shared, &*self.shared.layout(replica)?))
+            .await
     }
 
-    async fn fence_incarnations(&self, lost: FenceTarget) -> Result<()> {
+    async fn fence_incarnations(&self, target: FenceTarget) -> Result<()> {
         let Some(owner) = &self.shared.owner else { return Ok(()) };
-        let (include_pattern, exclude_pattern) = match lost {
-            FenceTarget::Incarnation(run) => (format!("%[{}]", owner.marker_of(run)), String::new()),
+        let (include_pattern, exclude_pattern) = match target {
+            FenceTarget::Incarnation(incarnation) => (format!("%[{}]", owner.marker_of(incarnation)), String::new()),
             FenceTarget::AllOthers => (format!("%[{}%]", owner.cluster_prefix()), format!("%[{}]", owner.own_marker())),
         };
         // A terminated backend stays listed until its transaction has been rolled back.
         let sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
                    WHERE datname = current_database() AND application_name LIKE $1 AND application_name NOT LIKE $2";
-        let link = Link::autocommit(&self.shared.control).await?;
+        let conn = SiteConnection::autocommit(&self.shared.control).await?;
         let terminate_all = async {
             loop {
-                let rows = link.query(sql, &[(&include_pattern, Type::TEXT), (&exclude_pattern, Type::TEXT)]).await?;
+                let rows = conn.query(sql, &[(&include_pattern, Type::TEXT), (&exclude_pattern, Type::TEXT)]).await?;
                 if rows.first().and_then(|row| row.try_get::<_, i64>(0).ok()) == Some(0) {
                     return Ok(());
                 }

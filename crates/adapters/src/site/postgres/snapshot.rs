@@ -46,18 +46,18 @@ impl Snapshot {
             return Visibility::Visible;
         }
         let epoch_size = 1u64 << 32;
-        let mut full = self.xmax / epoch_size * epoch_size + u64::from(version);
-        if full > self.xmax + epoch_size / 2 {
-            full = full.saturating_sub(epoch_size);
-        } else if full + epoch_size / 2 < self.xmax {
-            full += epoch_size;
+        let mut full_xid = self.xmax / epoch_size * epoch_size + u64::from(version);
+        if full_xid > self.xmax + epoch_size / 2 {
+            full_xid = full_xid.saturating_sub(epoch_size);
+        } else if full_xid + epoch_size / 2 < self.xmax {
+            full_xid += epoch_size;
         }
-        if full < self.xmin || full > self.xmax + MAX_XID_LEAD {
+        if full_xid < self.xmin || full_xid > self.xmax + MAX_XID_LEAD {
             Visibility::Visible
-        } else if full >= self.xmax || self.in_progress.contains(&full) {
-            Visibility::Invisible(full)
+        } else if full_xid >= self.xmax || self.in_progress.contains(&full_xid) {
+            Visibility::Invisible(full_xid)
         } else {
-            Visibility::Uncertain(full)
+            Visibility::Uncertain(full_xid)
         }
     }
 }
@@ -69,11 +69,11 @@ mod tests {
     #[test]
     fn classifies_row_versions() {
         let s = Snapshot::parse("100:105:100,103").expect("the snapshot should parse");
-        let yes = [2, 99].map(|version| (version, Visibility::Visible));
-        let no = [100, 103, 105].map(|version| (version, Visibility::Invisible(version.into())));
-        let perhaps = [101, 104].map(|version| (version, Visibility::Uncertain(version.into())));
-        for (version, shown) in yes.into_iter().chain(no).chain(perhaps) {
-            assert_eq!(s.visibility(version), shown, "{version}");
+        let visible = [2, 99].map(|version| (version, Visibility::Visible));
+        let invisible = [100, 103, 105].map(|version| (version, Visibility::Invisible(version.into())));
+        let uncertain = [101, 104].map(|version| (version, Visibility::Uncertain(version.into())));
+        for (version, expected) in visible.into_iter().chain(invisible).chain(uncertain) {
+            assert_eq!(s.visibility(version), expected, "{version}");
         }
         assert!(Snapshot::parse("1:1:").is_some_and(|s| s.in_progress.is_empty()));
         assert_eq!(Snapshot::parse("1:x:"), None);

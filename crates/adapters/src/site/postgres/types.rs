@@ -12,7 +12,7 @@ const MAX_PRECISION: i32 = 38;
 const MODIFIER_HEADER: i32 = 4;
 
 /// Returns the site's type for a column, including the collation.
-pub(super) fn declared(column: &Column) -> Result<String> {
+pub(super) fn site_column_type(column: &Column) -> Result<String> {
     let ty = &column.ty;
     let unsupported = |reason: &str| {
         Err(Error::unsupported(format!(
@@ -46,13 +46,13 @@ pub(super) fn unnest_cast(ty: &SqlType) -> String {
 
 /// Maps a site's type OID and modifier to an Atoll type. Returns `None` if Atoll cannot represent its values.
 pub(super) fn from_site_type(oid: u32, modifier: i32) -> Option<SqlType> {
-    let limited = (modifier >= MODIFIER_HEADER).then_some(modifier - MODIFIER_HEADER);
+    let type_modifier = (modifier >= MODIFIER_HEADER).then_some(modifier - MODIFIER_HEADER);
     let digits = u8::try_from(modifier).ok();
-    let bare = SqlType::from_pg_oid(oid).filter(|ty| ty.pg_oid() == oid)?;
-    Some(match bare {
-        SqlType::Varchar(_) => SqlType::Varchar(limited.and_then(|n| u32::try_from(n).ok())),
-        SqlType::Char(_) => SqlType::Char(u32::try_from(limited?).ok()?),
-        SqlType::Numeric(_) => match limited {
+    let base_type = SqlType::from_pg_oid(oid).filter(|ty| ty.pg_oid() == oid)?;
+    Some(match base_type {
+        SqlType::Varchar(_) => SqlType::Varchar(type_modifier.and_then(|n| u32::try_from(n).ok())),
+        SqlType::Char(_) => SqlType::Char(u32::try_from(type_modifier?).ok()?),
+        SqlType::Numeric(_) => match type_modifier {
             None => SqlType::Numeric(None),
             Some(packed) => {
                 let (precision, scale) = (packed >> 16 & 0xffff, (packed & 0x7ff ^ 1024) - 1024);
@@ -75,7 +75,7 @@ pub(super) fn from_site_type(oid: u32, modifier: i32) -> Option<SqlType> {
 /// unlimited length.
 pub(super) fn is_compatible(site: &SqlType, table: &SqlType) -> bool {
     let is_unlimited_text = |ty: &SqlType| matches!(ty, SqlType::Text | SqlType::Varchar(None));
-    site.has_values_of(table) || (is_unlimited_text(site) && is_unlimited_text(table))
+    site.has_same_values_as(table) || (is_unlimited_text(site) && is_unlimited_text(table))
 }
 
 #[cfg(test)]

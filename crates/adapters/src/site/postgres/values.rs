@@ -96,7 +96,7 @@ impl ToSql for ArrayParam<'_> {
     fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn StdError + Sync + Send>> {
         let ArrayParam(ty, values) = self;
         let oid = if matches!(ty, SqlType::Array(_)) { Type::TEXT.oid() } else { ty.pg_oid() };
-        array(oid, values, out, |value, out| match ty {
+        encode_array(oid, values, out, |value, out| match ty {
             SqlType::Array(_) => {
                 out.put_slice(text::to_text(ty, value).as_bytes());
                 Ok(())
@@ -142,13 +142,13 @@ pub(super) fn encode(ty: &SqlType, value: &Value, out: &mut BytesMut) -> Result<
             out.put_slice(v.as_bytes());
         }
         (SqlType::Bytea, Value::Bytea(v)) => out.put_slice(v),
-        (SqlType::Date, Value::Date(v)) => out.put_i32(v.checked_sub(EPOCH_DAYS).ok_or_else(too_early)?),
+        (SqlType::Date, Value::Date(v)) => out.put_i32(v.checked_sub(EPOCH_DAYS).ok_or_else(out_of_range_error)?),
         (SqlType::Time(_), Value::Time(v)) => out.put_i64(*v),
         (SqlType::Timestamp(_), Value::Timestamp(v)) | (SqlType::TimestampTz(_), Value::TimestampTz(v)) => {
-            out.put_i64(v.checked_sub(EPOCH_MICROS).ok_or_else(too_early)?);
+            out.put_i64(v.checked_sub(EPOCH_MICROS).ok_or_else(out_of_range_error)?);
         }
         (SqlType::Array(item), Value::Array(items)) => {
-            array(item.pg_oid(), &items.iter().collect::<Vec<_>>(), out, |value, out| encode(item, value, out))?;
+            encode_array(item.pg_oid(), &items.iter().collect::<Vec<_>>(), out, |value, out| encode(item, value, out))?;
         }
         (ty, value) => return Err(Error::internal(format!("value {value:?} is not of type {ty}"))),
     }
@@ -156,7 +156,7 @@ pub(super) fn encode(ty: &SqlType, value: &Value, out: &mut BytesMut) -> Result<
 }
 
 /// Encodes a one-dimensional array.
-fn array(
+fn encode_array(
     item: u32,
     values: &[&Value],
     out: &mut BytesMut,
@@ -176,11 +176,11 @@ fn array(
             out.put_i32(-1);
             continue;
         }
-        let at = out.len();
+        let length_offset = out.len();
         out.put_i32(0);
         encode(value, out)?;
-        let length = i32::try_from(out.len() - at - 4).map_err(|_| too_long())?;
-        out[at..at + 4].copy_from_slice(&length.to_be_bytes());
+        let length = i32::try_from(out.len() - length_offset - 4).map_err(|_| too_long())?;
+        out[length_offset..length_offset + 4].copy_from_slice(&length.to_be_bytes());
     }
     Ok(())
 }
@@ -205,27 +205,27 @@ impl<'a> FromSql<'a> for Raw<'a> {
 /// Decodes a non-NULL value.
 pub(super) fn decode(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
     Ok(match ty {
-        SqlType::Bool => Value::Bool(boolean(bytes)?),
-        SqlType::Int2 => Value::Int2(i16::from_be_bytes(fixed(bytes)?)),
-        SqlType::Int4 => Value::Int4(i32::from_be_bytes(fixed(bytes)?)),
-        SqlType::Int8 => Value::Int8(i64::from_be_bytes(fixed(bytes)?)),
-        SqlType::Float4 => Value::Float4(f32::from_be_bytes(fixed(bytes)?)),
-        SqlType::Float8 => Value::Float8(f64::from_be_bytes(fixed(bytes)?)),
+        SqlType::Bool => Value::Bool(decode_boolean(bytes)?),
+        SqlType::Int2 => Value::Int2(i16::from_be_bytes(fixed_bytes(bytes)?)),
+        SqlType::Int4 => Value::Int4(i32::from_be_bytes(fixed_bytes(bytes)?)),
+        SqlType::Int8 => Value::Int8(i64::from_be_bytes(fixed_bytes(bytes)?)),
+        SqlType::Float4 => Value::Float4(f32::from_be_bytes(fixed_bytes(bytes)?)),
+        SqlType::Float8 => Value::Float8(f64::from_be_bytes(fixed_bytes(bytes)?)),
         SqlType::Numeric(limits) => {
             let scale = limits.map_or(UNCONSTRAINED_SCALE, |(_, scale)| scale);
             Value::Numeric(numeric::decode(bytes, scale)?, scale)
         }
-        SqlType::Uuid => Value::Text(text::uuid_text(fixed(bytes)?)),
+        SqlType::Uuid => Value::Text(text::uuid_text(fixed_bytes(bytes)?)),
         SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json | SqlType::Jsonb => {
             Value::Text(decode_text(ty, bytes)?.to_owned())
         }
         SqlType::Bytea => Value::Bytea(bytes.to_vec()),
-        SqlType::Date => Value::Date(date(bytes)?),
-        SqlType::Time(_) => Value::Time(i64::from_be_bytes(fixed(bytes)?)),
+        SqlType::Date => Value::Date(decode_date(bytes)?),
+        SqlType::Time(_) => Value::Time(i64::from_be_bytes(fixed_bytes(bytes)?)),
         SqlType::Timestamp(_) => Value::Timestamp(decode_timestamp(bytes)?),
         SqlType::TimestampTz(_) => Value::TimestampTz(decode_timestamp(bytes)?),
         SqlType::Array(item) => Value::Array(
-            elements(bytes)?
+            array_elements(bytes)?
                 .into_iter()
                 .map(|element| element.map_or(Ok(Value::Null), |bytes| decode(item, bytes)))
                 .collect::<Result<_>>()?,
@@ -242,7 +242,7 @@ pub(super) fn decode_inet(bytes: &[u8]) -> Result<String> {
 
 /// Decodes an `interval` to text.
 pub(super) fn decode_interval(bytes: &[u8]) -> Result<String> {
-    let [a, b, c, d, e, f, g, h, days @ .., m, n, o, p] = fixed::<16>(bytes)?;
+    let [a, b, c, d, e, f, g, h, days @ .., m, n, o, p] = fixed_bytes::<16>(bytes)?;
     let span = Interval {
         months: i32::from_be_bytes([m, n, o, p]),
         days: i32::from_be_bytes(days),
@@ -252,13 +252,13 @@ pub(super) fn decode_interval(bytes: &[u8]) -> Result<String> {
 }
 
 /// Checks that a value has exactly `N` bytes and returns them.
-pub(super) fn fixed<const N: usize>(bytes: &[u8]) -> Result<[u8; N]> {
+pub(super) fn fixed_bytes<const N: usize>(bytes: &[u8]) -> Result<[u8; N]> {
     bytes.try_into().map_err(|_| malformed(&format!("{} bytes instead of {N}", bytes.len())))
 }
 
-/// Decodes a `boolean`.
-pub(super) fn boolean(bytes: &[u8]) -> Result<bool> {
-    Ok(fixed::<1>(bytes)?[0] != 0)
+/// Decodes a `decode_boolean`.
+pub(super) fn decode_boolean(bytes: &[u8]) -> Result<bool> {
+    Ok(fixed_bytes::<1>(bytes)?[0] != 0)
 }
 
 /// Decodes a value of a text type, removing the `jsonb` version byte and `char` padding.
@@ -273,22 +273,22 @@ pub(super) fn decode_text<'a>(ty: &SqlType, bytes: &'a [u8]) -> Result<&'a str> 
     Ok(if matches!(ty, SqlType::Char(_)) { characters.trim_end_matches(' ') } else { characters })
 }
 
-/// Decodes a `date` to days since the Unix epoch.
-pub(super) fn date(bytes: &[u8]) -> Result<i32> {
-    let days = i32::from_be_bytes(fixed(bytes)?);
+/// Decodes a `decode_date` to days since the Unix epoch.
+pub(super) fn decode_date(bytes: &[u8]) -> Result<i32> {
+    let days = i32::from_be_bytes(fixed_bytes(bytes)?);
     let shifted = days.checked_add(EPOCH_DAYS).filter(|_| days != i32::MIN);
-    shifted.ok_or_else(infinite)
+    shifted.ok_or_else(infinite_value_error)
 }
 
 /// Decodes a `timestamp` or `timestamptz` to microseconds since the Unix epoch.
 pub(super) fn decode_timestamp(bytes: &[u8]) -> Result<i64> {
-    let micros = i64::from_be_bytes(fixed(bytes)?);
+    let micros = i64::from_be_bytes(fixed_bytes(bytes)?);
     let shifted = micros.checked_add(EPOCH_MICROS).filter(|_| micros != i64::MIN);
-    shifted.ok_or_else(infinite)
+    shifted.ok_or_else(infinite_value_error)
 }
 
 /// Splits an array into its undecoded elements.
-pub(super) fn elements(bytes: &[u8]) -> Result<Vec<Option<&[u8]>>> {
+pub(super) fn array_elements(bytes: &[u8]) -> Result<Vec<Option<&[u8]>>> {
     use fallible_iterator::FallibleIterator as _;
     let array = postgres_protocol::types::array_from_sql(bytes).map_err(|e| malformed(&e.to_string()))?;
     let dimensions: Vec<_> = array.dimensions().collect().map_err(|e| malformed(&e.to_string()))?;
@@ -304,11 +304,11 @@ fn malformed(reason: &str) -> Error {
     Error::new(ErrorKind::InvalidBinary, format!("malformed value from site: {reason}"))
 }
 
-fn infinite() -> Error {
+fn infinite_value_error() -> Error {
     Error::new(ErrorKind::DatetimeOverflow, "infinite date or timestamp from site is not supported")
 }
 
-fn too_early() -> Error {
+fn out_of_range_error() -> Error {
     Error::new(ErrorKind::DatetimeOverflow, "date or timestamp is out of range for a PostgreSQL site")
 }
 

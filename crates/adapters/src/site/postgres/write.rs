@@ -6,13 +6,13 @@
 //! locks and fails.
 
 use super::branch::{BranchInner, decode_row};
-use super::connection::Link;
+use super::connection::SiteConnection;
 use super::layout::Layout;
 use super::lock;
-use super::predicate::typed;
+use super::predicate::with_pg_types;
 use super::types;
 use super::values::{self, ArrayParam, Param, array_param_type, param_type};
-use crate::site::changes::{ChunkLimits, GroupedChanges, check_affected_rows, size};
+use crate::site::changes::{ChunkLimits, GroupedChanges, check_affected_rows, row_size};
 use crate::site::select::operation;
 use atoll_model::{Error, ErrorKind, Result, Row, SqlType, Value};
 use atoll_ports::query::SiteExpr;
@@ -42,13 +42,14 @@ pub(super) async fn apply(inner: &BranchInner, layout: &Layout, changes: Vec<Row
         return Ok(());
     }
     inner.prepare_write(&layout.table)?;
-    let link = inner.writer().await?;
+    let conn = inner.transaction_for_write().await?;
     if let [RowChange::Insert(row)] = changes.as_slice()
         && layout.can_defer_insert
-        && size(row) <= MAX_DEFERRED_ROW_BYTES
-        && inner.record_failure(
-            link.defer_insert(&layout.insert, row.iter().enumerate().map(|(at, value)| (layout.ty(at), value))),
-        )?
+        && row_size(row) <= MAX_DEFERRED_ROW_BYTES
+        && inner.record_failure(conn.defer_insert(
+            &layout.insert_sql,
+            row.iter().enumerate().map(|(position, value)| (layout.ty(position), value)),
+        ))?
     {
         return Ok(());
     }
@@ -56,42 +57,44 @@ pub(super) async fn apply(inner: &BranchInner, layout: &Layout, changes: Vec<Row
     let new_unique_rows = grouped.rows_with_new_unique_values();
     let GroupedChanges { deletes, updates, inserts, .. } = grouped;
     if !new_unique_rows.is_empty() {
-        lock::lock_unique_values(inner, &link, layout, &new_unique_rows).await?;
+        lock::lock_unique_values(inner, &conn, layout, &new_unique_rows).await?;
     }
     let outcome = async {
-        for rows in LIMITS.chunks(&deletes, |row| size(row)) {
-            delete(&link, layout, rows).await?;
+        for rows in LIMITS.chunks(&deletes, |row| row_size(row)) {
+            delete(&conn, layout, rows).await?;
         }
-        for rows in LIMITS.chunks(&updates, |(_, new)| size(new)) {
-            update(&link, layout, rows).await?;
+        for rows in LIMITS.chunks(&updates, |(_, new)| row_size(new)) {
+            update(&conn, layout, rows).await?;
         }
         match inserts.as_slice() {
             few if few.len() < MIN_COPY_ROWS => {
-                for rows in LIMITS.chunks(few, |row| size(row)) {
-                    insert(&link, layout, rows).await?;
+                for rows in LIMITS.chunks(few, |row| row_size(row)) {
+                    insert(&conn, layout, rows).await?;
                 }
             }
-            many => copy(&link, layout, many).await?,
+            many => copy(&conn, layout, many).await?,
         }
         Ok(())
     };
     inner.record_table_failure(layout, outcome.await)
 }
 
-async fn delete(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
+async fn delete(conn: &SiteConnection, layout: &Layout, rows: &[&Row]) -> Result<()> {
     let affected = match rows {
         [row] => {
             let sql = format!("DELETE FROM {} WHERE {}", layout.relation, layout.key_condition);
-            execute_single_row(link, &sql, layout, layout.key.iter().map(|at| (*at, &row[*at]))).await?
+            execute_single_row(conn, &sql, layout, layout.key.iter().map(|position| (*position, &row[*position])))
+                .await?
         }
         _ => {
-            let list = UnnestClause::new(layout, &layout.key, 0);
-            let sql = format!("DELETE FROM {} t USING {} WHERE {}", layout.relation, list.from, list.join_condition);
+            let unnest = UnnestClause::new(layout, &layout.key, 0);
+            let sql =
+                format!("DELETE FROM {} t USING {} WHERE {}", layout.relation, unnest.from, unnest.join_condition);
             execute_multi_row(
-                link,
+                conn,
                 &sql,
                 layout,
-                layout.key.iter().map(|at| (*at, rows.iter().map(|row| &row[*at]).collect())),
+                layout.key.iter().map(|position| (*position, rows.iter().map(|row| &row[*position]).collect())),
             )
             .await?
         }
@@ -99,63 +102,83 @@ async fn delete(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
     check_affected_rows(&layout.table, affected, rows.len())
 }
 
-async fn update(link: &Link, layout: &Layout, rows: &[(&Row, &Row)]) -> Result<()> {
+async fn update(conn: &SiteConnection, layout: &Layout, rows: &[(&Row, &Row)]) -> Result<()> {
     // Send only the changed columns, to avoid rewriting large values.
-    let mut set: Vec<usize> =
-        (0..layout.table.columns.len()).filter(|at| rows.iter().any(|(old, new)| old[*at] != new[*at])).collect();
-    if set.is_empty() {
+    let mut changed_positions: Vec<usize> = (0..layout.table.columns.len())
+        .filter(|position| rows.iter().any(|(old, new)| old[*position] != new[*position]))
+        .collect();
+    if changed_positions.is_empty() {
         // Run the update even if it changes nothing, because waiting transactions must see a new row version.
-        set.extend(layout.key.first());
+        changed_positions.extend(layout.key.first());
     }
     let affected = match rows {
         [(old, new)] => {
-            let assigned = set.iter().enumerate().map(|(n, at)| format!("{} = ${}", layout.column(*at), n + 1));
+            let assignments = changed_positions
+                .iter()
+                .enumerate()
+                .map(|(n, position)| format!("{} = ${}", layout.column(*position), n + 1));
             let sql = format!(
                 "UPDATE {} SET {} WHERE {}",
                 layout.relation,
-                assigned.collect::<Vec<_>>().join(", "),
-                layout.equality_condition(&layout.key, set.len() + 1)
+                assignments.collect::<Vec<_>>().join(", "),
+                layout.equality_condition(&layout.key, changed_positions.len() + 1)
             );
-            let values = set.iter().map(|at| (*at, &new[*at])).chain(layout.key.iter().map(|at| (*at, &old[*at])));
-            execute_single_row(link, &sql, layout, values).await?
+            let values = changed_positions
+                .iter()
+                .map(|position| (*position, &new[*position]))
+                .chain(layout.key.iter().map(|position| (*position, &old[*position])));
+            execute_single_row(conn, &sql, layout, values).await?
         }
         _ => {
-            let list = UnnestClause::new(layout, &layout.key, set.len());
-            let assigned = set
-                .iter()
-                .enumerate()
-                .map(|(n, at)| format!("{} = u.v{n}{}", layout.column(*at), types::unnest_cast(layout.ty(*at))));
+            let unnest = UnnestClause::new(layout, &layout.key, changed_positions.len());
+            let assignments = changed_positions.iter().enumerate().map(|(n, position)| {
+                format!("{} = u.v{n}{}", layout.column(*position), types::unnest_cast(layout.ty(*position)))
+            });
             let sql = format!(
                 "UPDATE {} t SET {} FROM {} WHERE {}",
                 layout.relation,
-                assigned.collect::<Vec<_>>().join(", "),
-                list.from,
-                list.join_condition
+                assignments.collect::<Vec<_>>().join(", "),
+                unnest.from,
+                unnest.join_condition
             );
-            let keys = layout.key.iter().map(|at| (*at, rows.iter().map(|(old, _)| &old[*at]).collect()));
-            let values = set.iter().map(|at| (*at, rows.iter().map(|(_, new)| &new[*at]).collect()));
-            execute_multi_row(link, &sql, layout, keys.chain(values)).await?
+            let keys =
+                layout.key.iter().map(|position| (*position, rows.iter().map(|(old, _)| &old[*position]).collect()));
+            let values = changed_positions
+                .iter()
+                .map(|position| (*position, rows.iter().map(|(_, new)| &new[*position]).collect()));
+            execute_multi_row(conn, &sql, layout, keys.chain(values)).await?
         }
     };
     check_affected_rows(&layout.table, affected, rows.len())
 }
 
-async fn insert(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
-    let all = 0..layout.table.columns.len();
+async fn insert(conn: &SiteConnection, layout: &Layout, rows: &[&Row]) -> Result<()> {
+    let positions = 0..layout.table.columns.len();
     let affected = match rows {
-        [row] => execute_single_row(link, &layout.insert, layout, all.map(|at| (at, &row[at]))).await?,
+        [row] => {
+            execute_single_row(conn, &layout.insert_sql, layout, positions.map(|position| (position, &row[position])))
+                .await?
+        }
         _ => {
-            let list = UnnestClause::new(layout, &[], all.len());
-            let values: Vec<String> =
-                all.clone().map(|at| format!("u.v{at}{}", types::unnest_cast(layout.ty(at)))).collect();
+            let unnest = UnnestClause::new(layout, &[], positions.len());
+            let values: Vec<String> = positions
+                .clone()
+                .map(|position| format!("u.v{position}{}", types::unnest_cast(layout.ty(position))))
+                .collect();
             let sql = format!(
                 "INSERT INTO {} ({}) SELECT {} FROM {}",
                 layout.relation,
                 layout.columns,
                 values.join(", "),
-                list.from
+                unnest.from
             );
-            execute_multi_row(link, &sql, layout, all.map(|at| (at, rows.iter().map(|row| &row[at]).collect()))).await?
+            execute_multi_row(
+                conn,
+                &sql,
+                layout,
+                positions.map(|position| (position, rows.iter().map(|row| &row[position]).collect())),
+            )
+            .await?
         }
     };
     check_affected_rows(&layout.table, affected, rows.len())
@@ -169,13 +192,13 @@ pub(super) async fn update_row(
     set: &[(usize, SiteExpr)],
 ) -> Result<bool> {
     inner.prepare_write(&layout.table)?;
-    let link = inner.writer().await?;
-    let mut values: Vec<(&SqlType, &Value)> = layout.key.iter().map(|at| layout.ty(*at)).zip(key).collect();
+    let conn = inner.transaction_for_write().await?;
+    let mut values: Vec<(&SqlType, &Value)> = layout.key.iter().map(|position| layout.ty(*position)).zip(key).collect();
     let outcome = async {
         let mut sql = format!("UPDATE {} SET ", layout.relation);
-        for (n, (at, expr)) in set.iter().enumerate() {
+        for (n, (position, expr)) in set.iter().enumerate() {
             sql.push_str(if n > 0 { ", " } else { "" });
-            sql.push_str(layout.column(*at));
+            sql.push_str(layout.column(*position));
             sql.push_str(" = ");
             write_expression(layout, expr, &mut values, &mut sql)?;
         }
@@ -183,15 +206,15 @@ pub(super) async fn update_row(
         sql.push_str(&layout.key_condition);
         let params: Vec<Param<'_>> = values.iter().map(|(ty, value)| Param(ty, value)).collect();
         if !layout.read_back.is_likely() {
-            return Ok((link.execute_dml(&sql, &typed(&params)).await? > 0, None));
+            return Ok((conn.execute_dml(&sql, &with_pg_types(&params)).await? > 0, None));
         }
         let _ = write!(sql, " RETURNING {}", layout.columns);
-        let rows = link.query(&sql, &typed(&params)).await?;
+        let rows = conn.query(&sql, &with_pg_types(&params)).await?;
         Ok((!rows.is_empty(), rows.first().map(|row| decode_row(layout, row, 0)).transpose()?))
     };
     let (exists, row) = inner.record_table_failure(layout, outcome.await)?;
     if exists {
-        inner.own.store(layout, key, row);
+        inner.last_write.store(layout, key, row);
     }
     Ok(exists)
 }
@@ -223,40 +246,40 @@ fn write_expression<'a>(
 }
 
 /// Inserts rows with COPY, encoding one message at a time.
-async fn copy(link: &Link, layout: &Layout, rows: &[&Row]) -> Result<()> {
+async fn copy(conn: &SiteConnection, layout: &Layout, rows: &[&Row]) -> Result<()> {
     let sql = format!("COPY {} ({}) FROM STDIN BINARY", layout.relation, layout.columns);
-    link.flush_deferred().await?;
+    conn.flush_deferred().await?;
     let copying = async {
-        let sink = link.copy_in(&sql).await?;
+        let sink = conn.copy_in(&sql).await?;
         let mut sink = std::pin::pin!(sink);
         let mut message = BytesMut::with_capacity(COPY_MESSAGE_BYTES * 2);
         message.put_slice(COPY_HEADER);
         for row in rows {
             encode_row(layout, row, &mut message)?;
             if message.len() >= COPY_MESSAGE_BYTES {
-                sink.feed(message.split().freeze()).await.map_err(|e| link.handle_error(&e))?;
+                sink.feed(message.split().freeze()).await.map_err(|e| conn.handle_error(&e))?;
             }
         }
         // The trailer of a binary COPY.
         message.put_i16(-1);
-        sink.feed(message.freeze()).await.map_err(|e| link.handle_error(&e))?;
-        sink.as_mut().finish().await.map_err(|e| link.handle_error(&e))
+        sink.feed(message.freeze()).await.map_err(|e| conn.handle_error(&e))?;
+        sink.as_mut().finish().await.map_err(|e| conn.handle_error(&e))
     };
-    let affected = link.await_response(copying).await??;
+    let affected = conn.await_response(copying).await??;
     check_affected_rows(&layout.table, affected, rows.len())
 }
 
 fn encode_row(layout: &Layout, row: &Row, message: &mut BytesMut) -> Result<()> {
     let too_large = || Error::new(ErrorKind::ProgramLimit, "row is too large to send to a site");
     message.put_i16(i16::try_from(row.len()).map_err(|_| too_large())?);
-    for (at, value) in row.iter().enumerate() {
+    for (position, value) in row.iter().enumerate() {
         if value.is_null() {
             message.put_i32(-1);
             continue;
         }
         let start = message.len();
         message.put_i32(0);
-        values::encode(layout.ty(at), value, message)?;
+        values::encode(layout.ty(position), value, message)?;
         let length = i32::try_from(message.len() - start - 4).map_err(|_| too_large())?;
         message[start..start + 4].copy_from_slice(&length.to_be_bytes());
     }
@@ -275,35 +298,35 @@ impl UnnestClause {
         let lists: Vec<String> = (1..=key.len() + values).map(|n| format!("${n}")).collect();
         let names: Vec<String> =
             (0..key.len()).map(|n| format!("k{n}")).chain((0..values).map(|n| format!("v{n}"))).collect();
-        let equal = key
-            .iter()
-            .enumerate()
-            .map(|(n, at)| format!("t.{} = u.k{n}{}", layout.column(*at), types::unnest_cast(layout.ty(*at))));
+        let comparisons = key.iter().enumerate().map(|(n, position)| {
+            format!("t.{} = u.k{n}{}", layout.column(*position), types::unnest_cast(layout.ty(*position)))
+        });
         UnnestClause {
             from: format!("unnest({}) AS u({})", lists.join(", "), names.join(", ")),
-            join_condition: equal.collect::<Vec<_>>().join(" AND "),
+            join_condition: comparisons.collect::<Vec<_>>().join(" AND "),
         }
     }
 }
 
 async fn execute_single_row<'a>(
-    link: &Link,
+    conn: &SiteConnection,
     sql: &str,
     layout: &Layout,
     values: impl Iterator<Item = (usize, &'a Value)>,
 ) -> Result<u64> {
-    let params: Vec<Param<'_>> = values.map(|(at, value)| Param(layout.ty(at), value)).collect();
+    let params: Vec<Param<'_>> = values.map(|(position, value)| Param(layout.ty(position), value)).collect();
     let params: Vec<_> = params.iter().map(|p| (p as _, param_type(p.0))).collect();
-    link.execute_dml(sql, &params).await
+    conn.execute_dml(sql, &params).await
 }
 
 async fn execute_multi_row<'a>(
-    link: &Link,
+    conn: &SiteConnection,
     sql: &str,
     layout: &Layout,
     values: impl Iterator<Item = (usize, Vec<&'a Value>)>,
 ) -> Result<u64> {
-    let params: Vec<ArrayParam<'_>> = values.map(|(at, values)| ArrayParam(layout.ty(at), values)).collect();
+    let params: Vec<ArrayParam<'_>> =
+        values.map(|(position, values)| ArrayParam(layout.ty(position), values)).collect();
     let params: Vec<_> = params.iter().map(|p| (p as _, array_param_type(p.0))).collect();
-    link.execute_dml(sql, &params).await
+    conn.execute_dml(sql, &params).await
 }

@@ -34,7 +34,7 @@ pub(super) struct RemoteBranch {
 
 struct State {
     snapshot: Timestamp,
-    standing: BranchStatus,
+    status: BranchStatus,
     /// For each savepoint, whether the branch had written before it.
     savepoints: Vec<bool>,
     /// The number of the first request after the last rollback to a savepoint. Earlier responses may report writes that
@@ -45,7 +45,7 @@ struct State {
 impl RemoteBranch {
     pub(super) fn new(node: Arc<RemoteNode>, stream: Arc<BranchStream>, options: &BranchOptions) -> Self {
         let snapshot = node.peer.clock.now();
-        let state = State { snapshot, standing: BranchStatus::default(), savepoints: vec![], first_after_rollback: 0 };
+        let state = State { snapshot, status: BranchStatus::default(), savepoints: vec![], first_after_rollback: 0 };
         RemoteBranch { node, stream, isolation: options.isolation, state: Mutex::new(state) }
     }
 
@@ -56,27 +56,27 @@ impl RemoteBranch {
     /// Sends a request for a replica. Retries once with the table's definition if the node does not have it.
     async fn call_for_replica<'a, T: DeserializeOwned>(
         &self,
-        at: &Replica,
+        replica: &Replica,
         request: impl Fn(ReplicaRef) -> Request<'a>,
     ) -> Result<T> {
-        let (table, node) = (self.numbered_definition(at), &self.node.peer);
-        let mut outcome = self.call(request(table.replica_ref(at, node))).await;
+        let (table, node) = (self.numbered_definition(replica), &self.node.peer);
+        let mut outcome = self.call(request(table.replica_ref(replica, node))).await;
         self.node.update_definition_state(&table, &outcome);
         if outcome.as_ref().is_err_and(is_unknown_definition) {
-            outcome = self.call(request(table.replica_ref(at, node))).await;
+            outcome = self.call(request(table.replica_ref(replica, node))).await;
             self.node.update_definition_state(&table, &outcome);
         }
         outcome
     }
 
-    fn numbered_definition(&self, at: &Replica) -> Arc<NumberedDefinition> {
-        self.node.peer.numbers.get_or_assign(&at.table)
+    fn numbered_definition(&self, replica: &Replica) -> Arc<NumberedDefinition> {
+        self.node.peer.definition_numbers.get_or_assign(&replica.table)
     }
 
     fn record_response<T>(&self, response: BranchResponse<T>) -> Result<T> {
         let mut state = self.state.lock();
-        state.standing.locks |= response.standing.locks;
-        state.standing.writes |= response.standing.writes && response.number >= state.first_after_rollback;
+        state.status.locks |= response.status.locks;
+        state.status.writes |= response.status.writes && response.number >= state.first_after_rollback;
         response.outcome
     }
 
@@ -88,7 +88,7 @@ impl RemoteBranch {
     }
 
     /// Returns true if no request has been sent, so that the node has nothing to end. Fails if the stream is closed.
-    fn is_new(&self) -> Result<bool> {
+    fn is_unused(&self) -> Result<bool> {
         match self.stream.close_reason() {
             Some(error) => Err(error),
             None => Ok(self.stream.is_new()),
@@ -124,14 +124,15 @@ impl Branch for RemoteBranch {
         self.call(Request::TakeSnapshot).await
     }
 
-    async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
-        self.call_for_replica(at, |at| Request::Get(at, Cow::Borrowed(key))).await
+    async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        self.call_for_replica(replica, |replica| Request::Get(replica, Cow::Borrowed(key))).await
     }
 
-    fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        let table = self.numbered_definition(at);
+    fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
+        let table = self.numbered_definition(replica);
         // Queue the request now, so that it precedes all later ones.
-        let number = self.stream.enqueue_request(Request::Scan(table.replica_ref(at, &self.node.peer), request))?;
+        let number =
+            self.stream.enqueue_request(Request::Scan(table.replica_ref(replica, &self.node.peer), request))?;
         Ok(Scan::new(self.stream.clone(), number, vec![table]).stream())
     }
 
@@ -147,65 +148,75 @@ impl Branch for RemoteBranch {
         Ok(Scan::new(self.stream.clone(), number, tables).stream())
     }
 
-    async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>> {
+    async fn lock(
+        &self,
+        replica: &Replica,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>> {
         self.node.peer.rollbacks.wait_before_locking(wait).await;
-        self.call_for_replica(at, |at| Request::Lock(at, Cow::Borrowed(keys), mode, wait)).await
+        self.call_for_replica(replica, |replica| Request::Lock(replica, Cow::Borrowed(keys), mode, wait)).await
     }
 
     async fn find_unique(
         &self,
-        at: &Replica,
+        replica: &Replica,
         index: Option<IndexId>,
         values: &[Value],
         mode: LockMode,
     ) -> Result<Option<Row>> {
-        self.call_for_replica(at, |at| Request::FindUnique(at, index, Cow::Borrowed(values), mode)).await
+        self.call_for_replica(replica, |replica| Request::FindUnique(replica, index, Cow::Borrowed(values), mode)).await
     }
 
-    async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()> {
-        self.call_for_replica(at, |at| Request::Apply(at, Cow::Borrowed(&changes))).await
+    async fn apply(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+        self.call_for_replica(replica, |replica| Request::Apply(replica, Cow::Borrowed(&changes))).await
     }
 
-    async fn apply_once(&self, at: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
+    async fn apply_once(&self, replica: &Replica, changes: Vec<RowChange>, request: &str) -> Result<()> {
         // Every node that has a replica of a leaderless table supports this request.
-        self.call_for_replica(at, |at| Request::ApplyOnce(at, Cow::Borrowed(&changes), Cow::Borrowed(request))).await
+        self.call_for_replica(replica, |replica| {
+            Request::ApplyOnce(replica, Cow::Borrowed(&changes), Cow::Borrowed(request))
+        })
+        .await
     }
 
-    async fn update_row(&self, at: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
-        self.call_for_replica(at, |at| Request::UpdateRow(at, Cow::Borrowed(key), Cow::Borrowed(set))).await
+    async fn update_row(&self, replica: &Replica, key: &[Value], set: &[(usize, SiteExpr)]) -> Result<bool> {
+        self.call_for_replica(replica, |replica| Request::UpdateRow(replica, Cow::Borrowed(key), Cow::Borrowed(set)))
+            .await
     }
 
-    async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()> {
-        self.call_for_replica(at, |at| Request::BuildIndex(at, index)).await
+    async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
+        self.call_for_replica(replica, |replica| Request::BuildIndex(replica, index)).await
     }
 
-    async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
+    async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
         let version = self.node.peer.protocol_version();
         let before = before.map_or(Definition::None, |table| Definition::new(table, version));
-        self.call_for_replica(at, |at| Request::Define(at, before.clone())).await
+        self.call_for_replica(replica, |replica| Request::Define(replica, before.clone())).await
     }
 
-    async fn misplaced(&self, at: &Replica) -> Result<PlacementCheck> {
-        self.call_for_replica(at, Request::Misplaced).await
+    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
+        self.call_for_replica(replica, Request::Misplaced).await
     }
 
-    async fn native_digest(&self, at: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
-        self.call_for_replica(at, |at| Request::Digest(at, Cow::Borrowed(range))).await.map(Some)
+    async fn native_digest(&self, replica: &Replica, range: &KeyRange) -> Result<Option<Digest>> {
+        self.call_for_replica(replica, |replica| Request::Digest(replica, Cow::Borrowed(range))).await.map(Some)
     }
 
-    async fn version(&self, at: &Replica) -> Result<Option<u64>> {
+    async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
         if self.node.peer.protocol_version() < 4 {
             return Ok(None);
         }
-        self.call_for_replica(at, Request::Version).await
+        self.call_for_replica(replica, Request::Version).await
     }
 
-    async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
-        self.call_for_replica(at, Request::Drift).await
+    async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
+        self.call_for_replica(replica, Request::Drift).await
     }
 
-    async fn clear(&self, at: &Replica) -> Result<()> {
-        self.call_for_replica(at, Request::Clear).await
+    async fn clear(&self, replica: &Replica) -> Result<()> {
+        self.call_for_replica(replica, Request::Clear).await
     }
 
     /// Returns `None`, because node metadata is stored on the coordinator.
@@ -219,15 +230,15 @@ impl Branch for RemoteBranch {
 
     /// Returns the blockers that the node last reported. It reports them once a lock wait has lasted for a while.
     fn blocked_by(&self) -> Vec<u64> {
-        self.stream.blocked()
+        self.stream.blockers()
     }
 
     fn savepoint(&self) -> u64 {
         // Hold the lock, so that both sides number savepoints in the same order.
         let mut state = self.state.lock();
         self.stream.send_command(&Command::Savepoint);
-        let wrote = state.standing.writes;
-        state.savepoints.push(wrote);
+        let had_writes = state.status.writes;
+        state.savepoints.push(had_writes);
         state.savepoints.len() as u64 - 1
     }
 
@@ -235,35 +246,35 @@ impl Branch for RemoteBranch {
         let mut state = self.state.lock();
         state.first_after_rollback = self.stream.send_command(&Command::RollbackTo(savepoint));
         // An unknown savepoint was created by another branch.
-        let wrote = usize::try_from(savepoint).ok().and_then(|index| state.savepoints.get(index).copied());
-        state.standing.writes = wrote.unwrap_or(state.standing.writes);
+        let had_writes = usize::try_from(savepoint).ok().and_then(|index| state.savepoints.get(index).copied());
+        state.status.writes = had_writes.unwrap_or(state.status.writes);
     }
 
     fn has_writes(&self) -> bool {
-        self.state.lock().standing.writes
+        self.state.lock().status.writes
     }
 
     fn has_locks(&self) -> bool {
-        self.state.lock().standing.locks
+        self.state.lock().status.locks
     }
 
     async fn commit(&self) -> Result<Timestamp> {
-        if self.is_new()? {
+        if self.is_unused()? {
             self.rollback();
             return Ok(self.node.peer.clock.now());
         }
-        let number = self.node.commit_ids.now().0;
-        let lost = match self.end(Request::Commit(number)).await {
+        let commit_id = self.node.commit_ids.now().0;
+        let stream_error = match self.end(Request::Commit(commit_id)).await {
             Ok(outcome) => return outcome.inspect(|committed| self.node.peer.clock.observe(*committed)),
-            Err(lost) => lost,
+            Err(stream_error) => stream_error,
         };
-        let run = self.stream.greeting().map(|greeting| greeting.process_id);
-        match self.node.outcome(run, number).await {
+        let process_id = self.stream.greeting().map(|greeting| greeting.process_id);
+        match self.node.query_commit_outcome(process_id, commit_id).await {
             Outcome::Completed(outcome) => outcome,
-            Outcome::NotReceived => Err(lost.detail("The transaction was rolled back.")),
+            Outcome::NotReceived => Err(stream_error.detail("The transaction was rolled back.")),
             Outcome::Unknown => Err(Error::new(
                 ErrorKind::StatementCompletionUnknown,
-                format!("connection to a site was lost during a commit: {lost}"),
+                format!("connection to a site was lost during a commit: {stream_error}"),
             )
             .hint("The transaction may have committed. Check its effects before retrying it.")
             .indeterminate()),
@@ -271,14 +282,16 @@ impl Branch for RemoteBranch {
     }
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
-        if self.is_new()? {
+        if self.is_unused()? {
             self.rollback();
             return Ok(());
         }
         let prepared = self.end(Request::Prepare(Cow::Borrowed(name))).await;
         // The branch may be prepared, regardless of why the stream broke. Only `SiteUnavailable` conveys that to the
         // caller.
-        prepared.unwrap_or_else(|lost| Err(Error::new(ErrorKind::SiteUnavailable, lost.message().to_owned())))
+        prepared.unwrap_or_else(|stream_error| {
+            Err(Error::new(ErrorKind::SiteUnavailable, stream_error.message().to_owned()))
+        })
     }
 
     fn rollback(&self) {

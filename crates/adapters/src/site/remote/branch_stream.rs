@@ -11,7 +11,7 @@
 
 use super::frames::{Inbox, Outbox};
 use super::peer::Peer;
-use super::wire::{self, BranchStatus, Command, Greeting, Notification, Request, StreamHeader, WINDOW};
+use super::wire::{self, BranchStatus, Command, Greeting, Notification, Request, SCAN_WINDOW, StreamHeader};
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::transport::RpcStream;
@@ -29,20 +29,20 @@ use std::task::{Context, Poll, Wake, Waker};
 pub(super) struct BranchStream {
     peer: Arc<Peer>,
     state: Mutex<State>,
-    waiting: Arc<WakerSet>,
+    waiters: Arc<WakerSet>,
     /// Wakes all waiting callers.
     waker: Waker,
 }
 
 struct State {
-    out: Outbox,
+    outbox: Outbox,
     stream_state: StreamState,
     /// The number of the next request.
-    next: u64,
+    next_request_number: u64,
     /// The frames received for each pending request, by request number.
     responses: HashMap<u64, VecDeque<Bytes>>,
     greeting: Option<Greeting>,
-    blocked: Vec<u64>,
+    blockers: Vec<u64>,
 }
 
 enum StreamState {
@@ -67,7 +67,7 @@ pub(super) struct BranchResponse<T> {
     /// The request's number.
     pub(super) number: u64,
     /// The state of the branch at the time of the response.
-    pub(super) standing: BranchStatus,
+    pub(super) status: BranchStatus,
     pub(super) outcome: Result<T>,
 }
 
@@ -77,22 +77,22 @@ impl BranchStream {
     /// # Errors
     /// Fails if the opening frame cannot be encoded.
     pub(super) fn new(peer: Arc<Peer>, site: SiteId, options: BranchOptions) -> Result<Arc<BranchStream>> {
-        let mut out = Outbox::default();
-        out.frame(|to| {
-            wire::write(&peer.sender, to)?;
-            wire::write(&StreamHeader { site, options }, to)
+        let mut outbox = Outbox::default();
+        outbox.push_frame(|buffer| {
+            wire::write(&peer.sender, buffer)?;
+            wire::write(&StreamHeader { site, options }, buffer)
         })?;
         let state = State {
-            out,
+            outbox,
             stream_state: StreamState::New,
-            next: wire::NOTIFICATION_NUMBER + 1,
+            next_request_number: wire::NOTIFICATION_NUMBER + 1,
             responses: HashMap::new(),
             greeting: None,
-            blocked: vec![],
+            blockers: vec![],
         };
-        let waiting = Arc::new(WakerSet::default());
-        let waker = waiting.clone().into();
-        let stream = Arc::new(BranchStream { peer, state: Mutex::new(state), waiting, waker });
+        let waiters = Arc::new(WakerSet::default());
+        let waker = waiters.clone().into();
+        let stream = Arc::new(BranchStream { peer, state: Mutex::new(state), waiters, waker });
         stream.peer.register_stream(&stream);
         Ok(stream)
     }
@@ -102,11 +102,11 @@ impl BranchStream {
     pub(super) fn send_command(&self, command: &Command<'_>) -> u64 {
         let mut state = self.state.lock();
         if !matches!(state.stream_state, StreamState::Closed(_))
-            && let Err(error) = state.out.frame(|to| wire::write(command, to))
+            && let Err(error) = state.outbox.push_frame(|buffer| wire::write(command, buffer))
         {
             self.end(&mut state, error);
         }
-        state.next
+        state.next_request_number
     }
 
     /// Sends a request and waits for its response.
@@ -114,12 +114,12 @@ impl BranchStream {
     /// # Errors
     /// The reason why the stream was closed. The outcome of the request is then unknown.
     pub(super) async fn call<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<BranchResponse<T>> {
-        let mut pending = PendingRequest { line: self, number: self.enqueue_request(request)?, is_complete: false };
+        let mut pending = PendingRequest { stream: self, number: self.enqueue_request(request)?, is_complete: false };
         let response = self.next_response(pending.number).await?;
         pending.is_complete = true;
         let mut bytes = &response[..];
-        let standing = wire::read(&mut bytes)?;
-        Ok(BranchResponse { number: pending.number, standing, outcome: wire::read(&mut bytes)? })
+        let status = wire::read(&mut bytes)?;
+        Ok(BranchResponse { number: pending.number, status, outcome: wire::read(&mut bytes)? })
     }
 
     /// Queues a request and returns its number. It is sent as soon as any caller waits for a response.
@@ -131,9 +131,9 @@ impl BranchStream {
         if let StreamState::Closed(reason) = &state.stream_state {
             return Err(reason.clone());
         }
-        let number = state.next;
-        state.out.frame(|to| wire::write(&Command::Request(number, request), to))?;
-        state.next += 1;
+        let number = state.next_request_number;
+        state.outbox.push_frame(|buffer| wire::write(&Command::Request(number, request), buffer))?;
+        state.next_request_number += 1;
         state.responses.insert(number, VecDeque::new());
         Ok(number)
     }
@@ -145,10 +145,10 @@ impl BranchStream {
     pub(super) async fn next_response(&self, number: u64) -> Result<Bytes> {
         poll_fn(|context| {
             let state = &mut *self.state.lock();
-            if let Some(known) = state.take_response(number) {
-                return Poll::Ready(known);
+            if let Some(response) = state.take_response(number) {
+                return Poll::Ready(response);
             }
-            self.waiting.register(context.waker());
+            self.waiters.register(context.waker());
             self.advance(state);
             state.take_response(number).map_or(Poll::Pending, Poll::Ready)
         })
@@ -160,12 +160,12 @@ impl BranchStream {
         let state = &mut *self.state.lock();
         state.responses.remove(&number);
         // Clear the reported blockers, because they would not be updated until a caller waits again.
-        state.blocked.clear();
+        state.blockers.clear();
         if is_complete || matches!(state.stream_state, StreamState::Closed(_)) {
             return;
         }
         // Encoding a frame this small cannot fail.
-        let _ = state.out.frame(|to| wire::write(&Command::Cancel(number), to));
+        let _ = state.outbox.push_frame(|buffer| wire::write(&Command::Cancel(number), buffer));
         // Try to send the cancellation now, because other transactions may be waiting for this request's locks.
         if !matches!(state.stream_state, StreamState::New) {
             self.advance(state);
@@ -184,12 +184,13 @@ impl BranchStream {
         if matches!(state.stream_state, StreamState::Closed(_)) {
             return;
         }
-        if let StreamState::Established(open) = std::mem::replace(&mut state.stream_state, StreamState::Closed(reason))
+        if let StreamState::Established(established) =
+            std::mem::replace(&mut state.stream_state, StreamState::Closed(reason))
         {
-            let mut incoming = open.rpc.incoming;
+            let mut incoming = established.rpc.incoming;
             self.peer.rollbacks.begin().hold_until(async move { while let Some(Ok(_)) = incoming.next().await {} });
         }
-        self.waiting.wake_by_ref();
+        self.waiters.wake_by_ref();
     }
 
     /// Returns the reason if the stream is closed.
@@ -211,7 +212,7 @@ impl BranchStream {
 
     /// Returns true if no request has been queued yet.
     pub(super) fn is_new(&self) -> bool {
-        self.state.lock().next == wire::NOTIFICATION_NUMBER + 1
+        self.state.lock().next_request_number == wire::NOTIFICATION_NUMBER + 1
     }
 
     /// Returns the server's greeting, if it has arrived.
@@ -220,14 +221,14 @@ impl BranchStream {
     }
 
     /// Returns the lock owners that the branch is waiting for, as last reported.
-    pub(super) fn blocked(&self) -> Vec<u64> {
-        self.state.lock().blocked.clone()
+    pub(super) fn blockers(&self) -> Vec<u64> {
+        self.state.lock().blockers.clone()
     }
 
     fn end(&self, state: &mut State, reason: Error) {
         if !matches!(state.stream_state, StreamState::Closed(_)) {
             state.stream_state = StreamState::Closed(reason);
-            self.waiting.wake_by_ref();
+            self.waiters.wake_by_ref();
         }
     }
 
@@ -235,17 +236,17 @@ impl BranchStream {
     fn advance(&self, state: &mut State) {
         let context = &mut Context::from_waker(&self.waker);
         if matches!(state.stream_state, StreamState::New)
-            && let Some(opening) = state.out.message()
+            && let Some(first_message) = state.outbox.peek_message()
         {
             let peer = self.peer.clone();
-            state.stream_state = StreamState::Opening(async move { peer.open_stream(opening).await }.boxed());
+            state.stream_state = StreamState::Opening(async move { peer.open_stream(first_message).await }.boxed());
         }
-        if let StreamState::Opening(beginning) = &mut state.stream_state {
-            match beginning.as_mut().poll(context) {
+        if let StreamState::Opening(open_future) = &mut state.stream_state {
+            match open_future.as_mut().poll(context) {
                 Poll::Pending => return,
                 Poll::Ready(Err(error)) => return self.end(state, error),
                 Poll::Ready(Ok(rpc)) => {
-                    state.out.mark_sent();
+                    state.outbox.mark_sent();
                     state.stream_state =
                         StreamState::Established(Established { rpc, inbox: Inbox::default(), sending: None });
                 }
@@ -261,21 +262,23 @@ impl BranchStream {
 
     /// Sends queued commands and reads received frames without blocking.
     fn exchange(&self, state: &mut State, context: &mut Context<'_>) -> Result<()> {
-        let State { out, stream_state: StreamState::Established(open), responses, greeting, blocked, .. } = state
+        let State {
+            outbox, stream_state: StreamState::Established(established), responses, greeting, blockers, ..
+        } = state
         else {
             return Ok(());
         };
-        open.send(out, context);
-        while let Poll::Ready(next) = open.rpc.incoming.poll_next(context) {
+        established.send(outbox, context);
+        while let Poll::Ready(next) = established.rpc.incoming.poll_next(context) {
             let mut message =
                 next.unwrap_or_else(|| Err(self.peer.unavailable("the node closed the transaction's stream")))?;
-            while let Some(frame) = open.inbox.frame(&mut message)? {
+            while let Some(frame) = established.inbox.next_frame(&mut message)? {
                 let mut rest = &frame[..];
                 let number: u64 = wire::read(&mut rest)?;
                 if number != wire::NOTIFICATION_NUMBER {
                     // Discard the responses to cancelled requests.
                     let Some(queue) = responses.get_mut(&number) else { continue };
-                    if queue.len() > WINDOW as usize {
+                    if queue.len() > SCAN_WINDOW as usize {
                         return Err(wire::malformed_message(&"more batches than the flow control window allows"));
                     }
                     queue.push_back(frame.slice(frame.len() - rest.len()..));
@@ -286,7 +289,7 @@ impl BranchStream {
                         self.peer.record_process_id(received.process_id);
                         *greeting = Some(received);
                     }
-                    Notification::Blocked(owners) => *blocked = owners,
+                    Notification::Blocked(owners) => *blockers = owners,
                 }
             }
         }
@@ -309,12 +312,12 @@ impl State {
 
 impl Established {
     /// Sends as many messages as there is room for. The cause of a send failure arrives on the incoming side.
-    fn send(&mut self, out: &mut Outbox, context: &mut Context<'_>) {
+    fn send(&mut self, outbox: &mut Outbox, context: &mut Context<'_>) {
         loop {
             let sent = match &mut self.sending {
                 Some(sending) => sending.as_mut().poll(context),
                 None => {
-                    let Some(message) = out.message() else { return };
+                    let Some(message) = outbox.peek_message() else { return };
                     let outgoing = self.rpc.outgoing.clone();
                     match outgoing.send(message.clone()).now_or_never() {
                         Some(sent) => Poll::Ready(sent),
@@ -330,7 +333,7 @@ impl Established {
             if sent.is_err() {
                 return;
             }
-            out.mark_sent();
+            outbox.mark_sent();
         }
     }
 }
@@ -341,9 +344,9 @@ struct WakerSet(Mutex<Vec<Waker>>);
 
 impl WakerSet {
     fn register(&self, waker: &Waker) {
-        let mut all = self.0.lock();
-        if !all.iter().any(|known| known.will_wake(waker)) {
-            all.push(waker.clone());
+        let mut wakers = self.0.lock();
+        if !wakers.iter().any(|registered| registered.will_wake(waker)) {
+            wakers.push(waker.clone());
         }
     }
 }
@@ -354,20 +357,20 @@ impl Wake for WakerSet {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let all = std::mem::take(&mut *self.0.lock());
-        all.into_iter().for_each(Waker::wake);
+        let wakers = std::mem::take(&mut *self.0.lock());
+        wakers.into_iter().for_each(Waker::wake);
     }
 }
 
 /// Guard for a pending request. Dropping it cancels the request unless it has completed.
 struct PendingRequest<'a> {
-    line: &'a BranchStream,
+    stream: &'a BranchStream,
     number: u64,
     is_complete: bool,
 }
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        self.line.release_request(self.number, self.is_complete);
+        self.stream.release_request(self.number, self.is_complete);
     }
 }

@@ -42,14 +42,14 @@ impl DefinitionNumbers {
         if let Some(entry) = self.0.read().get(&address) {
             return entry.clone();
         }
-        let mut all = self.0.write();
-        if all.len() >= MAX_DEFINITIONS {
-            all.clear();
+        let mut entries = self.0.write();
+        if entries.len() >= MAX_DEFINITIONS {
+            entries.clear();
         }
-        let new = || {
+        let new_entry = || {
             Arc::new(NumberedDefinition { table: table.clone(), number: random_id(), is_sent: AtomicBool::new(false) })
         };
-        all.entry(address).or_insert_with(new).clone()
+        entries.entry(address).or_insert_with(new_entry).clone()
     }
 
     /// Marks all definitions as not sent, because the node's process may have restarted.
@@ -61,12 +61,12 @@ impl DefinitionNumbers {
 impl NumberedDefinition {
     /// Returns the wire reference to a replica. It includes the definition unless the node already has it.
     pub(super) fn replica_ref(&self, replica: &Replica, node: &Peer) -> ReplicaRef {
-        let told = self.is_sent.load(Ordering::Relaxed);
-        let definition = match told {
+        let is_sent = self.is_sent.load(Ordering::Relaxed);
+        let definition = match is_sent {
             true => Definition::None,
             // The members of a replica group may be external databases, which need the names of adopted tables and the
             // fragment bounds.
-            false if node.is_for_groups() => Definition::Stored(Box::new((*self.table).clone())),
+            false if node.is_for_groups() => Definition::Json(Box::new((*self.table).clone())),
             false => Definition::new(&self.table, node.protocol_version()),
         };
         ReplicaRef { site: replica.site, fragment: replica.fragment, table: self.number, definition }
@@ -97,7 +97,7 @@ pub(super) struct DefinitionCache(RwLock<CacheEntries>);
 struct CacheEntries {
     tables: HashMap<u64, Arc<Table>>,
     /// The numbers, oldest first.
-    order: VecDeque<u64>,
+    insertion_order: VecDeque<u64>,
 }
 
 impl DefinitionCache {
@@ -107,31 +107,31 @@ impl DefinitionCache {
     /// # Errors
     /// `SiteUnavailable` if the number is unknown, for example because the client sent the definition to an earlier
     /// process.
-    pub(super) fn replica(&self, at: ReplicaRef) -> Result<Replica> {
-        let entry = self.0.read().tables.get(&at.table).cloned();
-        let table = match (entry, at.definition.table()) {
+    pub(super) fn replica(&self, replica_ref: ReplicaRef) -> Result<Replica> {
+        let entry = self.0.read().tables.get(&replica_ref.table).cloned();
+        let table = match (entry, replica_ref.definition.table()) {
             (Some(table), _) => table,
-            (None, Some(definition)) => self.insert(at.table, *definition),
+            (None, Some(definition)) => self.insert(replica_ref.table, *definition),
             (None, None) => {
                 return Err(Error::new(ErrorKind::SiteUnavailable, UNKNOWN_DEFINITION_MESSAGE));
             }
         };
-        Ok(Replica { site: at.site, fragment: at.fragment, table })
+        Ok(Replica { site: replica_ref.site, fragment: replica_ref.fragment, table })
     }
 
     fn insert(&self, number: u64, table: Table) -> Arc<Table> {
-        let told = &mut *self.0.write();
+        let entries = &mut *self.0.write();
         // Another request may have added the definition first.
-        if let Some(entry) = told.tables.get(&number) {
+        if let Some(entry) = entries.tables.get(&number) {
             return entry.clone();
         }
         let table = Arc::new(table);
-        told.tables.insert(number, table.clone());
-        told.order.push_back(number);
-        if told.order.len() > 2 * MAX_DEFINITIONS
-            && let Some(oldest) = told.order.pop_front()
+        entries.tables.insert(number, table.clone());
+        entries.insertion_order.push_back(number);
+        if entries.insertion_order.len() > 2 * MAX_DEFINITIONS
+            && let Some(oldest) = entries.insertion_order.pop_front()
         {
-            told.tables.remove(&oldest);
+            entries.tables.remove(&oldest);
         }
         table
     }

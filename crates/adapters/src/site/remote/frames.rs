@@ -15,15 +15,15 @@ const MESSAGE_BYTES: usize = 1 << 20;
 const _: () = assert!(MESSAGE_BYTES <= MAX_MESSAGE_BYTES);
 
 /// The maximum size of a frame in bytes: the write limit of an embedded transaction, plus overhead.
-const MAX_FRAME: usize = 1 << 30;
+const MAX_FRAME_BYTES: usize = 1 << 30;
 
 const HEADER_BYTES: usize = size_of::<u32>();
 
 /// Frames waiting to be sent.
 #[derive(Default)]
 pub(super) struct Outbox {
-    written: Vec<u8>,
-    cut: VecDeque<Bytes>,
+    buffer: Vec<u8>,
+    messages: VecDeque<Bytes>,
 }
 
 impl Outbox {
@@ -31,20 +31,20 @@ impl Outbox {
     ///
     /// # Errors
     /// The error of `write`, or `ProgramLimit` if the frame is too large.
-    pub(super) fn frame(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
-        let start = self.written.len();
-        self.written.extend_from_slice(&[0; HEADER_BYTES]);
-        let outcome = write(&mut self.written).and_then(|()| match self.written.len() - start - HEADER_BYTES {
-            length if length <= MAX_FRAME => Ok(length),
+    pub(super) fn push_frame(&mut self, write: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
+        let start = self.buffer.len();
+        self.buffer.extend_from_slice(&[0; HEADER_BYTES]);
+        let outcome = write(&mut self.buffer).and_then(|()| match self.buffer.len() - start - HEADER_BYTES {
+            length if length <= MAX_FRAME_BYTES => Ok(length),
             length => Err(too_large(length)),
         });
         match outcome {
             Ok(length) => {
-                self.written[start..start + HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
+                self.buffer[start..start + HEADER_BYTES].copy_from_slice(&(length as u32).to_le_bytes());
                 Ok(())
             }
             Err(error) => {
-                self.written.truncate(start);
+                self.buffer.truncate(start);
                 Err(error)
             }
         }
@@ -54,32 +54,32 @@ impl Outbox {
     pub(super) fn append(&mut self, mut other: Outbox) {
         self.split_into_messages();
         other.split_into_messages();
-        self.cut.append(&mut other.cut);
+        self.messages.append(&mut other.messages);
     }
 
     /// Returns the next message. It stays queued until [`Outbox::mark_sent`] is called, so sending can safely be
     /// cancelled.
-    pub(super) fn message(&mut self) -> Option<Bytes> {
-        if self.cut.is_empty() {
+    pub(super) fn peek_message(&mut self) -> Option<Bytes> {
+        if self.messages.is_empty() {
             self.split_into_messages();
         }
-        self.cut.front().cloned()
+        self.messages.front().cloned()
     }
 
     /// Splits the buffered frames into messages.
     fn split_into_messages(&mut self) {
-        let mut all = Bytes::from(std::mem::take(&mut self.written));
-        while all.len() > MESSAGE_BYTES {
-            self.cut.push_back(all.split_to(MESSAGE_BYTES));
+        let mut buffered = Bytes::from(std::mem::take(&mut self.buffer));
+        while buffered.len() > MESSAGE_BYTES {
+            self.messages.push_back(buffered.split_to(MESSAGE_BYTES));
         }
-        if !all.is_empty() {
-            self.cut.push_back(all);
+        if !buffered.is_empty() {
+            self.messages.push_back(buffered);
         }
     }
 
     /// Removes the first message after it has been sent.
     pub(super) fn mark_sent(&mut self) {
-        self.cut.pop_front();
+        self.messages.pop_front();
     }
 }
 
@@ -95,19 +95,19 @@ impl Inbox {
     ///
     /// # Errors
     /// `ProgramLimit` if the frame is too large.
-    pub(super) fn frame(&mut self, message: &mut Bytes) -> Result<Option<Bytes>> {
+    pub(super) fn next_frame(&mut self, message: &mut Bytes) -> Result<Option<Bytes>> {
         if self.partial.is_empty()
-            && let Some(length) = length(message)?
+            && let Some(length) = frame_length(message)?
             && message.len() >= HEADER_BYTES + length
         {
             message.advance(HEADER_BYTES);
             return Ok(Some(message.split_to(length)));
         }
         while !message.is_empty() {
-            let whole = HEADER_BYTES + length(&self.partial)?.unwrap_or(0);
-            let lacking = (whole - self.partial.len()).min(message.len());
-            self.partial.extend_from_slice(&message.split_to(lacking));
-            if length(&self.partial)?.is_some_and(|length| self.partial.len() == HEADER_BYTES + length) {
+            let frame_size = HEADER_BYTES + frame_length(&self.partial)?.unwrap_or(0);
+            let missing_bytes = (frame_size - self.partial.len()).min(message.len());
+            self.partial.extend_from_slice(&message.split_to(missing_bytes));
+            if frame_length(&self.partial)?.is_some_and(|length| self.partial.len() == HEADER_BYTES + length) {
                 let mut frame = self.partial.split().freeze();
                 frame.advance(HEADER_BYTES);
                 return Ok(Some(frame));
@@ -118,10 +118,10 @@ impl Inbox {
 }
 
 /// Returns the length of the frame at the start of `bytes`, or `None` if its header is incomplete.
-fn length(bytes: &[u8]) -> Result<Option<usize>> {
-    let Some(head) = bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
-    let length = u32::from_le_bytes(*head) as usize;
-    if length > MAX_FRAME { Err(too_large(length)) } else { Ok(Some(length)) }
+fn frame_length(bytes: &[u8]) -> Result<Option<usize>> {
+    let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+    let length = u32::from_le_bytes(*header) as usize;
+    if length > MAX_FRAME_BYTES { Err(too_large(length)) } else { Ok(Some(length)) }
 }
 
 fn too_large(length: usize) -> Error {
@@ -136,8 +136,8 @@ mod tests {
     fn outbox(frames: &[Vec<u8>]) -> Outbox {
         let mut out = Outbox::default();
         for frame in frames {
-            out.frame(|to| {
-                to.extend_from_slice(frame);
+            out.push_frame(|buffer| {
+                buffer.extend_from_slice(frame);
                 Ok(())
             })
             .expect("the frame is within the size limit");
@@ -147,7 +147,7 @@ mod tests {
 
     fn messages(mut out: Outbox) -> Vec<Bytes> {
         std::iter::from_fn(|| {
-            let message = out.message()?;
+            let message = out.peek_message()?;
             out.mark_sent();
             Some(message)
         })
@@ -157,7 +157,7 @@ mod tests {
     fn frames(messages: impl IntoIterator<Item = Bytes>) -> Result<Vec<Vec<u8>>> {
         let (mut inbox, mut frames) = (Inbox::default(), vec![]);
         for mut message in messages {
-            while let Some(frame) = inbox.frame(&mut message)? {
+            while let Some(frame) = inbox.next_frame(&mut message)? {
                 frames.push(frame.to_vec());
             }
         }
@@ -176,9 +176,9 @@ mod tests {
     #[test]
     fn frames_can_be_split_at_any_byte() -> Result<()> {
         let sent = [vec![1, 2, 3], vec![], vec![4], vec![5; 9], vec![]];
-        let [whole] = &messages(outbox(&sent))[..] else { panic!("expected one message") };
-        for size in 1..=whole.len() {
-            assert_eq!(frames(whole.chunks(size).map(Bytes::copy_from_slice))?, sent, "pieces of {size} bytes");
+        let [message] = &messages(outbox(&sent))[..] else { panic!("expected one message") };
+        for size in 1..=message.len() {
+            assert_eq!(frames(message.chunks(size).map(Bytes::copy_from_slice))?, sent, "pieces of {size} bytes");
         }
         Ok(())
     }
@@ -186,8 +186,8 @@ mod tests {
     #[test]
     fn discards_failed_frame_and_rejects_oversized_frame() {
         let mut out = outbox(&[vec![1]]);
-        let failed = out.frame(|to| {
-            to.push(9);
+        let failed = out.push_frame(|buffer| {
+            buffer.push(9);
             Err(Error::internal("no"))
         });
         assert!(failed.is_err());

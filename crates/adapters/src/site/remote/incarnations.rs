@@ -48,9 +48,9 @@ mod tests {
             Incarnations::new(6, [1, 4, 6]),
         ];
         for order in [[0, 1, 2, 3], [3, 2, 1, 0], [2, 0, 3, 1]] {
-            let known = order.iter().fold(Incarnations::default(), |known, at| known.merge(&updates[*at]));
-            assert_eq!(known, updates[3]);
-            assert_eq!((1..=8).filter(|incarnation| known.has_ended(*incarnation)).collect::<Vec<_>>(), [2, 3, 5]);
+            let merged = order.iter().fold(Incarnations::default(), |merged, index| merged.merge(&updates[*index]));
+            assert_eq!(merged, updates[3]);
+            assert_eq!((1..=8).filter(|incarnation| merged.has_ended(*incarnation)).collect::<Vec<_>>(), [2, 3, 5]);
         }
     }
 }

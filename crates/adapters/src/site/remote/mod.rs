@@ -109,7 +109,7 @@ type SharedStream = Option<(Instant, Arc<BranchStream>)>;
 /// A request to read one committed row.
 #[derive(Clone)]
 struct PointRead {
-    at: ReplicaRef,
+    replica: ReplicaRef,
     table: Arc<NumberedDefinition>,
     key: Vec<Value>,
     columns: ColumnMask,
@@ -130,8 +130,8 @@ impl RemoteNode {
         has_left: impl Fn() -> bool + Send + Sync + 'static,
         target: impl Into<Target>,
         caller: Caller,
-        pace: ProbeTiming,
-        runs: watch::Receiver<Incarnations>,
+        probe_timing: ProbeTiming,
+        incarnations: watch::Receiver<Incarnations>,
     ) -> Arc<Self> {
         let (service, participant) = match target.into() {
             Target::Sites(participant) => (Service::Sites, participant),
@@ -140,7 +140,15 @@ impl RemoteNode {
         let sender = SenderHeader { version: wire::MIN_VERSION, epoch: caller.epoch, incarnation: caller.incarnation };
         Arc::new(RemoteNode {
             participant,
-            peer: Peer::new(transport, service, Box::new(address), Box::new(has_left), sender, pace, runs),
+            peer: Peer::new(
+                transport,
+                service,
+                Box::new(address),
+                Box::new(has_left),
+                sender,
+                probe_timing,
+                incarnations,
+            ),
             shared_streams: PerEventLoop::default(),
             reads: Batcher::default(),
             statistics: StatisticsCache::default(),
@@ -179,7 +187,7 @@ impl RemoteNode {
         match outcome {
             // The node may have restarted or failed to parse the request, so send all definitions again.
             Err(error) if matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::ProtocolViolation) => {
-                self.peer.numbers.mark_all_unsent()
+                self.peer.definition_numbers.mark_all_unsent()
             }
             _ => table.mark_sent(),
         }
@@ -187,11 +195,11 @@ impl RemoteNode {
 
     /// Queries the outcome of a commit whose response was lost. Only the process that received the commit can report
     /// it.
-    async fn outcome(&self, run: Option<u64>, commit: u64) -> Outcome {
-        let Some(run) = run else { return Outcome::Unknown };
+    async fn query_commit_outcome(&self, process_id: Option<u64>, commit_id: u64) -> Outcome {
+        let Some(process_id) = process_id else { return Outcome::Unknown };
         let polling = async {
             loop {
-                match self.call(SiteRequest::Outcome { run, commit }).await {
+                match self.call(SiteRequest::Outcome { server_process_id: process_id, commit: commit_id }).await {
                     Ok(outcome) => return outcome,
                     Err(error) if error.kind() == ErrorKind::SiteUnavailable => {
                         tokio::time::sleep(OUTCOME_RETRY_INTERVAL).await
@@ -203,9 +211,10 @@ impl RemoteNode {
         tokio::time::timeout(self.peer.timing.outcome_timeout, polling).await.unwrap_or(Outcome::Unknown)
     }
 
-    async fn read(&self, reads: Vec<PointRead>) -> Vec<Result<Option<Row>>> {
-        let to_request =
-            |PointRead { at, table, key, columns }| (table, RowRequest { at, key: Cow::Owned(key), columns });
+    async fn read_batch(&self, reads: Vec<PointRead>) -> Vec<Result<Option<Row>>> {
+        let to_request = |PointRead { replica, table, key, columns }| {
+            (table, RowRequest { replica_ref: replica, key: Cow::Owned(key), columns })
+        };
         let (tables, requests): (Vec<Arc<NumberedDefinition>>, Vec<RowRequest<'_>>) =
             reads.into_iter().map(to_request).unzip();
         let mut rows = match self.call::<Vec<Result<Option<Row>>>>(SiteRequest::Read(requests)).await {
@@ -281,27 +290,31 @@ impl Site for RemoteSite {
         true
     }
 
-    async fn read(&self, at: &Replica, key: &[Value], wanted: &[usize]) -> Result<Option<Row>> {
+    async fn read(&self, replica: &Replica, key: &[Value], columns: &[usize]) -> Result<Option<Row>> {
         let peer = &self.node.peer;
         peer.check_ready().await?;
-        let table = peer.numbers.get_or_assign(&at.table);
-        let read =
-            PointRead { at: table.replica_ref(at, peer), table, key: key.to_vec(), columns: ColumnMask::new(wanted) };
-        self.node.reads.submit(read, |reads| self.node.read(reads)).await
+        let table = peer.definition_numbers.get_or_assign(&replica.table);
+        let read = PointRead {
+            replica: table.replica_ref(replica, peer),
+            table,
+            key: key.to_vec(),
+            columns: ColumnMask::new(columns),
+        };
+        self.node.reads.submit(read, |reads| self.node.read_batch(reads)).await
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
-        let known = self.node.statistics.get_or_refresh(fragment, |runtime| {
+        let cached = self.node.statistics.get_or_refresh(fragment, |runtime| {
             let (node, site) = (self.node.clone(), self.id);
             runtime.spawn(async move {
                 // Ignore errors. A later call retries.
-                if let Ok(found) = node.call::<FragmentStatistics>(SiteRequest::Statistics(site, fragment)).await {
-                    node.statistics.update(fragment, found.rows, found.bytes);
+                if let Ok(statistics) = node.call::<FragmentStatistics>(SiteRequest::Statistics(site, fragment)).await {
+                    node.statistics.update(fragment, statistics.rows, statistics.bytes);
                 }
             });
         });
         // Later writes on the node are not visible to this client, so the modification count must differ on every call.
-        FragmentStatistics { modifications: self.node.peer.clock.now().0, ..known }
+        FragmentStatistics { change_version: self.node.peer.clock.now().0, ..cached }
     }
 
     async fn purge(&self, fragment: FragmentId) -> Result<()> {

@@ -61,7 +61,7 @@ pub(super) struct Peer {
     pub(super) timing: ProbeTiming,
     /// The current set of live and ended node incarnations, which each probe sends to the peer.
     incarnations: watch::Receiver<Incarnations>,
-    pub(super) numbers: DefinitionNumbers,
+    pub(super) definition_numbers: DefinitionNumbers,
     pub(super) clock: Clock,
     pub(super) rollbacks: PendingRollbacks,
     /// The id of the peer's process, as last reported.
@@ -72,7 +72,7 @@ pub(super) struct Peer {
     round_trip: AtomicU64,
     is_down: AtomicBool,
     /// The error to return while the node is down.
-    down: Mutex<Option<Error>>,
+    down_error: Mutex<Option<Error>>,
     /// Signalled to request an immediate probe.
     probe_requested: Arc<Notify>,
     /// The streams that may be open. Dropped streams are removed when the vector is full.
@@ -98,13 +98,13 @@ impl Peer {
             sender,
             timing,
             incarnations: incarnations.clone(),
-            numbers: DefinitionNumbers::default(),
+            definition_numbers: DefinitionNumbers::default(),
             clock: Clock::default(),
             process_id: AtomicU64::default(),
             version: watch::Sender::default(),
             round_trip: AtomicU64::new(0),
             is_down: AtomicBool::new(false),
-            down: Mutex::default(),
+            down_error: Mutex::default(),
             probe_requested: probe_requested.clone(),
             streams: Mutex::default(),
             rollbacks: PendingRollbacks::default(),
@@ -135,7 +135,7 @@ impl Peer {
         if !self.is_down() {
             return Ok(());
         }
-        self.down.lock().clone().map_or(Ok(()), Err)
+        self.down_error.lock().clone().map_or(Ok(()), Err)
     }
 
     /// Like [`Peer::check`], but first waits for the initial probe, which determines the protocol version.
@@ -176,7 +176,7 @@ impl Peer {
     /// Records the id of the node's process, and resets cached state if it has changed.
     pub(super) fn record_process_id(&self, process_id: u64) {
         if self.process_id.swap(process_id, Ordering::Relaxed) != process_id {
-            self.numbers.mark_all_unsent();
+            self.definition_numbers.mark_all_unsent();
             // The new process may have a different protocol version.
             self.request_probe();
         }
@@ -199,7 +199,7 @@ impl Peer {
 
     /// Marks the node as down and returns `error`.
     fn mark_down(&self, error: Error) -> Error {
-        let mut down = self.down.lock();
+        let mut down = self.down_error.lock();
         if down.is_none() {
             if (self.has_left)() {
                 tracing::info!(%error, "node has left; its sites are unavailable");
@@ -220,10 +220,10 @@ impl Peer {
         wire::write(&self.sender, &mut request)?;
         wire::write(&*self.incarnations.borrow(), &mut request)?;
         let (address, timeout) = (self.address()?, self.timing.outcome_timeout.min(PROBE_TIMEOUT));
-        let began = Instant::now();
+        let start = Instant::now();
         let outcome = self.transport.call(&address, self.service, request.into(), timeout).await;
         let response = outcome.map_err(RpcError::error)?;
-        let micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.round_trip.store(micros.max(1), Ordering::Relaxed);
         let mut response = &response[..];
         let process_id = wire::read(&mut response)?;
@@ -234,14 +234,14 @@ impl Peer {
     }
 
     fn set_protocol_version(&self, version: u16) {
-        self.version.send_if_modified(|known| std::mem::replace(known, version) != version);
+        self.version.send_if_modified(|current| std::mem::replace(current, version) != version);
     }
 
     /// Probes the node and marks it as up or down.
     pub(super) async fn probe_and_update(&self) {
         match self.probe().await {
             Ok(()) => {
-                let mut down = self.down.lock();
+                let mut down = self.down_error.lock();
                 if down.take().is_some() {
                     tracing::info!("sites of a node are available again");
                 }
@@ -265,13 +265,13 @@ impl Peer {
 async fn monitor(peer: Weak<Peer>, probe_requested: Arc<Notify>, mut incarnations: watch::Receiver<Incarnations>) {
     loop {
         incarnations.mark_unchanged();
-        let pause = {
+        let interval = {
             let Some(peer) = peer.upgrade() else { return };
             peer.probe_and_update().await;
             if peer.is_down() { DOWN_PROBE_INTERVAL } else { peer.timing.probe_interval }
         };
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(interval) => {}
             () = probe_requested.notified() => {}
             Ok(()) = incarnations.changed() => {}
         }

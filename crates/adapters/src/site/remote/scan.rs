@@ -2,7 +2,7 @@
 
 use super::branch_stream::BranchStream;
 use super::definitions::NumberedDefinition;
-use super::wire::{self, Command, Part, WINDOW};
+use super::wire::{self, Command, SCAN_WINDOW, ScanFrameKind};
 use arrow_array::RecordBatch;
 use arrow_buffer::Buffer;
 use arrow_ipc::reader::StreamDecoder;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub(super) struct Scan {
     branch_stream: Arc<BranchStream>,
     /// The request's number.
-    number: u64,
+    request_number: u64,
     /// The table definitions that the request uses.
     tables: Vec<Arc<NumberedDefinition>>,
     decoder: StreamDecoder,
@@ -26,8 +26,12 @@ pub(super) struct Scan {
 
 impl Scan {
     /// Creates the scan for a request that is queued on the stream.
-    pub(super) fn new(branch_stream: Arc<BranchStream>, number: u64, tables: Vec<Arc<NumberedDefinition>>) -> Self {
-        Scan { branch_stream, number, tables, decoder: StreamDecoder::new(), consumed: 0, is_finished: false }
+    pub(super) fn new(
+        branch_stream: Arc<BranchStream>,
+        request_number: u64,
+        tables: Vec<Arc<NumberedDefinition>>,
+    ) -> Self {
+        Scan { branch_stream, request_number, tables, decoder: StreamDecoder::new(), consumed: 0, is_finished: false }
     }
 
     pub(super) fn stream(self) -> BatchStream {
@@ -35,17 +39,17 @@ impl Scan {
     }
 
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        if self.consumed >= WINDOW / 2 {
-            self.branch_stream.send_command(&Command::Credit(self.number, self.consumed));
+        if self.consumed >= SCAN_WINDOW / 2 {
+            self.branch_stream.send_command(&Command::Credit(self.request_number, self.consumed));
             self.consumed = 0;
         }
-        let response = self.branch_stream.next_response(self.number).await?;
+        let response = self.branch_stream.next_response(self.request_number).await?;
         let mut rest = &response[..];
-        let part: Result<Part> = wire::read(&mut rest)?;
-        self.is_finished = !matches!(part, Ok(Part::Batch));
+        let part: Result<ScanFrameKind> = wire::read(&mut rest)?;
+        self.is_finished = !matches!(part, Ok(ScanFrameKind::Batch));
         let part = part?;
         self.tables.iter().for_each(|table| table.mark_sent());
-        if part == Part::End {
+        if part == ScanFrameKind::End {
             return Ok(None);
         }
         self.consumed += 1;
@@ -57,6 +61,6 @@ impl Scan {
 
 impl Drop for Scan {
     fn drop(&mut self) {
-        self.branch_stream.release_request(self.number, self.is_finished);
+        self.branch_stream.release_request(self.request_number, self.is_finished);
     }
 }

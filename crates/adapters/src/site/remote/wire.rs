@@ -27,7 +27,7 @@ pub(super) const VERSION: u16 = 5;
 pub(super) const MIN_VERSION: u16 = 2;
 
 /// The flow control window: the number of a scan's batches that may be sent but not yet consumed.
-pub(super) const WINDOW: u32 = 4;
+pub(super) const SCAN_WINDOW: u32 = 4;
 
 /// The request number of unsolicited messages from the server.
 pub(super) const NOTIFICATION_NUMBER: u64 = 0;
@@ -96,7 +96,7 @@ pub(super) enum Request<'a> {
     TakeSnapshot,
     /// `Option<Row>`
     Get(ReplicaRef, Cow<'a, [Value]>),
-    /// A sequence of [`Part`]s. Each [`Part::Batch`] is followed by a piece of an Arrow IPC stream.
+    /// A sequence of [`ScanFrameKind`]s. Each [`ScanFrameKind::Batch`] is followed by a piece of an Arrow IPC stream.
     Scan(ReplicaRef, ScanRequest),
     /// `Vec<LockedRow>`
     Lock(ReplicaRef, Cow<'a, [Vec<Value>]>, LockMode, LockWait),
@@ -146,13 +146,13 @@ pub(super) enum SiteRequest<'a> {
     /// `FinishOutcome`
     Finish(SiteId, Cow<'a, PreparedName>, bool),
     /// The [`Outcome`] of a commit that was sent to the given server process.
-    Outcome { run: u64, commit: u64 },
+    Outcome { server_process_id: u64, commit: u64 },
 }
 
 /// A request to read one committed row.
 #[derive(Serialize, Deserialize)]
 pub(super) struct RowRequest<'a> {
-    pub(super) at: ReplicaRef,
+    pub(super) replica_ref: ReplicaRef,
     pub(super) key: Cow<'a, [Value]>,
     /// The required columns. The others may be returned as NULL.
     pub(super) columns: ColumnMask,
@@ -167,7 +167,7 @@ impl ColumnMask {
         ColumnMask(positions.iter().fold(0, |bits, position| bits | 1 << (*position).min(63)))
     }
 
-    pub(super) fn has(self, position: usize) -> bool {
+    pub(super) fn contains(self, position: usize) -> bool {
         self.0 >> position.min(63) & 1 == 1
     }
 }
@@ -189,22 +189,23 @@ pub(super) enum Definition {
     None,
     /// The positional encoding for nodes of protocol version 2, which can read only the fields that [`Table`] had in
     /// that version.
-    Early(#[serde(with = "early")] Box<Table>),
+    V2(#[serde(with = "early")] Box<Table>),
     /// The catalog's JSON storage format, which tolerates added and missing fields.
-    Stored(#[serde(with = "stored")] Box<Table>),
+    Json(#[serde(with = "stored")] Box<Table>),
 }
 
 impl Definition {
     /// Creates the definition for a node with the given protocol version.
     pub(super) fn new(table: &Table, version: u16) -> Definition {
-        let table = Box::new(Table { fragments: Default::default(), splitting: Default::default(), ..table.clone() });
-        if version < 3 { Definition::Early(table) } else { Definition::Stored(table) }
+        let table =
+            Box::new(Table { fragments: Default::default(), repartitioning: Default::default(), ..table.clone() });
+        if version < 3 { Definition::V2(table) } else { Definition::Json(table) }
     }
 
     pub(super) fn table(self) -> Option<Box<Table>> {
         match self {
             Definition::None => None,
-            Definition::Early(table) | Definition::Stored(table) => Some(table),
+            Definition::V2(table) | Definition::Json(table) => Some(table),
         }
     }
 }
@@ -216,18 +217,18 @@ mod stored {
     use serde::ser::Error as _;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(table: &Table, to: S) -> Result<S::Ok, S::Error> {
-        serde_json::to_string(table).map_err(S::Error::custom)?.serialize(to)
+    pub(super) fn serialize<S: Serializer>(table: &Table, serializer: S) -> Result<S::Ok, S::Error> {
+        serde_json::to_string(table).map_err(S::Error::custom)?.serialize(serializer)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Box<Table>, D::Error> {
-        serde_json::from_str(&String::deserialize(from)?).map_err(D::Error::custom)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Table>, D::Error> {
+        serde_json::from_str(&String::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 
 /// The kind of a scan's response frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) enum Part {
+pub(super) enum ScanFrameKind {
     Batch,
     End,
 }

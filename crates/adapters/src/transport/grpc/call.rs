@@ -1,6 +1,6 @@
 //! The HTTP/2 form of a call: its path, headers and body of envelopes. Used by both the client and the server.
 
-use super::envelope::{Codec, Envelope, MAX_ENVELOPE};
+use super::envelope::{Codec, Envelope, MAX_ENVELOPE_BYTES};
 use super::identity;
 use atoll_ports::transport::Service;
 use futures::{Stream, StreamExt};
@@ -32,7 +32,7 @@ impl CallKind {
     /// Parses a request path into its service and kind of call.
     pub fn from_path(path: &str) -> Option<(Service, CallKind)> {
         let (service, call) = path.strip_prefix("/atoll.")?.split_once('/')?;
-        let call = [CallKind::Unary, CallKind::Streaming].into_iter().find(|one| one.name() == call)?;
+        let call = [CallKind::Unary, CallKind::Streaming].into_iter().find(|kind| kind.name() == call)?;
         Some((Service::by_name(service)?, call))
     }
 
@@ -52,7 +52,7 @@ impl CallKind {
             .build()
             .expect("service and call names are valid in a path");
         let mut request =
-            Request::new(Body::new(EncodeBody::new_client(codec, envelopes.map(Ok), None, Some(MAX_ENVELOPE))));
+            Request::new(Body::new(EncodeBody::new_client(codec, envelopes.map(Ok), None, Some(MAX_ENVELOPE_BYTES))));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = uri;
         let headers = request.headers_mut();
@@ -65,7 +65,7 @@ impl CallKind {
 
 /// Decodes the envelopes of a request body.
 pub(super) fn decode_request(body: Incoming) -> Streaming<Envelope> {
-    Streaming::new_request(Codec::default(), body, None, Some(MAX_ENVELOPE))
+    Streaming::new_request(Codec::default(), body, None, Some(MAX_ENVELOPE_BYTES))
 }
 
 /// Builds a response from a stream of envelopes.
@@ -75,7 +75,7 @@ pub(super) fn response(codec: Codec, envelopes: impl Stream<Item = Envelope> + S
         envelopes.map(Ok),
         None,
         SingleMessageCompressionOverride::Disable,
-        Some(MAX_ENVELOPE),
+        Some(MAX_ENVELOPE_BYTES),
     );
     let mut response = Response::new(Body::new(body));
     response.headers_mut().insert(CONTENT_TYPE, GRPC);
@@ -85,5 +85,5 @@ pub(super) fn response(codec: Codec, envelopes: impl Stream<Item = Envelope> + S
 /// Decodes the envelopes of a response body.
 pub(super) fn decode_response(response: Response<Incoming>) -> Streaming<Envelope> {
     let status = response.status();
-    Streaming::new_response(Codec::default(), response.into_body(), status, None, Some(MAX_ENVELOPE))
+    Streaming::new_response(Codec::default(), response.into_body(), status, None, Some(MAX_ENVELOPE_BYTES))
 }

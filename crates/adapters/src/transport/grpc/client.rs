@@ -72,10 +72,16 @@ impl fmt::Debug for GrpcTransport {
 
 #[dyn_async]
 impl Transport for GrpcTransport {
-    async fn call(&self, address: &str, service: Service, payload: Bytes, within: Duration) -> Result<Bytes, RpcError> {
+    async fn call(
+        &self,
+        address: &str,
+        service: Service,
+        payload: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, RpcError> {
         check_message_size(service, &payload).map_err(RpcError::Unreachable)?;
-        let deadline = Instant::now() + within;
-        let timeout_message = || format!("no response within {within:?}");
+        let deadline = Instant::now() + timeout;
+        let timeout_message = || format!("no response within {timeout:?}");
         let connection = timeout_at(deadline, self.0.connection(address));
         let connection = connection.await.map_err(|_| RpcError::unreachable(address, timeout_message()))??;
         let payload = stream::once(ready(Envelope::Message(payload)));
@@ -93,28 +99,28 @@ impl Transport for GrpcTransport {
             }
         };
         timeout_at(deadline, response).await.unwrap_or_else(|_| {
-            if within >= MIN_SUSPECT_TIMEOUT {
+            if timeout >= MIN_SUSPECT_TIMEOUT {
                 self.0.evict_connections(address);
             }
             Err(RpcError::no_response(address, timeout_message()))
         })
     }
 
-    async fn open_stream(&self, address: &str, service: Service, opening: Bytes) -> Result<RpcStream, RpcError> {
-        check_message_size(service, &opening).map_err(RpcError::Unreachable)?;
+    async fn open_stream(&self, address: &str, service: Service, first_message: Bytes) -> Result<RpcStream, RpcError> {
+        check_message_size(service, &first_message).map_err(RpcError::Unreachable)?;
         let connection = self.0.connection(address).await?;
-        let (here, carrier) = RpcStream::pair();
+        let (local_end, transport_end) = RpcStream::pair();
         let (receiving, receiver_closed) = oneshot::channel::<()>();
         let (sending, send_closed) = oneshot::channel::<()>();
-        let envelopes = stream::once(ready(Envelope::Message(opening)))
-            .chain(outgoing_envelopes(carrier.incoming))
+        let envelopes = stream::once(ready(Envelope::Message(first_message)))
+            .chain(outgoing_envelopes(transport_end.incoming))
             // This yields nothing, but keeps the HTTP/2 stream open while the local side is receiving.
             .chain(stream::once(receiver_closed).filter_map(|_| ready(None)))
             .take_until(send_closed);
         let codec = self.0.options.codec();
         let request =
             CallKind::Streaming.request(&connection.authority, service, self.0.identity.header(), codec, envelopes);
-        let (connections, address, to) = (self.0.clone(), address.to_owned(), carrier.outgoing);
+        let (connections, address, to) = (self.0.clone(), address.to_owned(), transport_end.outgoing);
         tokio::spawn(async move {
             let received = match connections.send(&address, connection, request).await {
                 Ok(mut responses) => {
@@ -134,7 +140,7 @@ impl Transport for GrpcTransport {
                 }
             }
         });
-        Ok(here)
+        Ok(local_end)
     }
 
     fn fail_pending(&self, address: &str) {

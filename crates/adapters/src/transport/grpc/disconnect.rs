@@ -19,15 +19,15 @@ impl DisconnectSignal {
 
     pub(super) fn subscribe(&self) -> DisconnectWatch {
         let watch = self.0.subscribe();
-        let before = watch.borrow().clone();
-        DisconnectWatch { watch, before, peer: Arc::default() }
+        let initial_counts = watch.borrow().clone();
+        DisconnectWatch { watch, initial_counts, peer: Arc::default() }
     }
 }
 
 /// One connection's subscription to the signal.
 pub(super) struct DisconnectWatch {
     watch: watch::Receiver<BTreeMap<NodeId, u64>>,
-    before: BTreeMap<NodeId, u64>,
+    initial_counts: BTreeMap<NodeId, u64>,
     peer: ConnectionPeer,
 }
 
@@ -41,9 +41,9 @@ impl DisconnectWatch {
 
     /// Completes when the connection must be closed.
     pub(super) async fn wait(&mut self) {
-        let DisconnectWatch { watch, before, peer } = self;
+        let DisconnectWatch { watch, initial_counts, peer } = self;
         let is_signalled =
-            |counts: &BTreeMap<NodeId, u64>| peer.get().is_some_and(|node| counts.get(node) > before.get(node));
+            |counts: &BTreeMap<NodeId, u64>| peer.get().is_some_and(|node| counts.get(node) > initial_counts.get(node));
         if watch.wait_for(is_signalled).await.is_err() {
             // The signal has been dropped and can no longer fire.
             std::future::pending().await

@@ -27,7 +27,7 @@ const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 6;
 
 /// The maximum size of an envelope in bytes.
-pub(super) const MAX_ENVELOPE: usize = MAX_RELAYED_BYTES + HEADER_BYTES;
+pub(super) const MAX_ENVELOPE_BYTES: usize = MAX_RELAYED_BYTES + HEADER_BYTES;
 
 const MESSAGE: u8 = 0;
 const ERROR: u8 = 1;
@@ -56,7 +56,7 @@ pub(super) enum Envelope {
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Codec {
     /// Whether to compress messages when that makes them shorter.
-    pub compresses: bool,
+    pub compress: bool,
 }
 
 impl Encoder for Codec {
@@ -65,7 +65,9 @@ impl Encoder for Codec {
 
     fn encode(&mut self, envelope: Envelope, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
         let (kind, content) = match envelope {
-            Envelope::Message(message) if self.compresses && message.len() >= MIN_COMPRESS_BYTES => compressed(message),
+            Envelope::Message(message) if self.compress && message.len() >= MIN_COMPRESS_BYTES => {
+                compress_if_smaller(message)
+            }
             Envelope::Message(message) => (MESSAGE, message),
             Envelope::Error(error) => (ERROR, postcard::to_extend(&error, Vec::new()).map_err(internal)?.into()),
             Envelope::End => (END, Bytes::new()),
@@ -98,7 +100,7 @@ impl Decoder for Codec {
         }
         match (format, kind) {
             (FORMAT, MESSAGE) => Ok(Some(Envelope::Message(content))),
-            (FORMAT, COMPRESSED) => Ok(Some(Envelope::Message(decompressed(&content)?))),
+            (FORMAT, COMPRESSED) => Ok(Some(Envelope::Message(decompress(&content)?))),
             (FORMAT, ERROR) => Ok(Some(Envelope::Error(postcard::from_bytes(&content).map_err(internal)?))),
             (FORMAT, END) => Ok(Some(Envelope::End)),
             _ => Err(Status::unimplemented(format!("unsupported message format {format} or kind {kind}"))),
@@ -116,7 +118,7 @@ fn buffers() -> BufferSettings {
 }
 
 /// Returns the shorter of the compressed and the original message, with its kind.
-fn compressed(message: Bytes) -> (u8, Bytes) {
+fn compress_if_smaller(message: Bytes) -> (u8, Bytes) {
     // Compression fails only if memory runs out. The message is then sent uncompressed.
     match zstd::bulk::compress(&message, COMPRESSION_LEVEL) {
         Ok(frame) if frame.len() + size_of::<u32>() < message.len() => {
@@ -127,7 +129,7 @@ fn compressed(message: Bytes) -> (u8, Bytes) {
     }
 }
 
-fn decompressed(content: &[u8]) -> Result<Bytes, Status> {
+fn decompress(content: &[u8]) -> Result<Bytes, Status> {
     let malformed = |reason| Status::internal(format!("invalid compressed message: {reason}"));
     let (length, frame) = content.split_first_chunk().ok_or_else(|| malformed("length is missing".to_owned()))?;
     // Check the length first, because that much memory is allocated.
@@ -160,15 +162,15 @@ mod tests {
 
     #[test]
     fn compressed_messages_round_trip() -> Result<(), Status> {
-        let (same, noise) =
+        let (repetitive, noise) =
             (Bytes::from(vec![7; 10_000]), (0..=255_u8).map(|n| n.wrapping_mul(181)).collect::<Bytes>());
-        let (kind, short) = compressed(same.clone());
-        assert!(kind == COMPRESSED && short.len() < 100);
-        assert_eq!(decompressed(&short)?, same);
-        assert_eq!(compressed(noise.clone()), (MESSAGE, noise));
+        let (kind, compressed) = compress_if_smaller(repetitive.clone());
+        assert!(kind == COMPRESSED && compressed.len() < 100);
+        assert_eq!(decompress(&compressed)?, repetitive);
+        assert_eq!(compress_if_smaller(noise.clone()), (MESSAGE, noise));
         let huge = (MAX_RELAYED_BYTES as u32 + 1).to_be_bytes();
-        for wrong in [&[][..], &huge[..], &short[..short.len() - 2]] {
-            assert!(decompressed(wrong).is_err(), "{wrong:?}");
+        for invalid in [&[][..], &huge[..], &compressed[..compressed.len() - 2]] {
+            assert!(decompress(invalid).is_err(), "{invalid:?}");
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: nodes exchange nothing if they belong to different clusters or share no protocol version. If either has
 //! not joined a cluster, they use only the service needed for joining ([`Service::Consensus`]). The receiving node
-//! enforces this, because it has both identities. Two services are exempt from the cluster check: [`Service::Marks`],
+//! enforces this, because it has both identities. Two services are exempt from the cluster check: [`Service::HighWaterMarks`],
 //! through which a node with an empty store discovers its former cluster, and [`Service::Bootstrap`], which checks
 //! whether a cluster exists.
 
@@ -67,7 +67,7 @@ impl<A: AsRef<str>> Identity<A> {
 
 impl<'a> Identity<&'a str> {
     /// Parses another node's identity header. Unknown keys come from a later version and are ignored.
-    pub fn read(header: &'a HeaderValue) -> Option<Self> {
+    pub fn parse(header: &'a HeaderValue) -> Option<Self> {
         let (mut node, mut address, mut versions, mut cluster) = (None, "", None, None);
         for (key, value) in header.to_str().ok()?.split(' ').filter_map(|part| part.split_once('=')) {
             match key {
@@ -101,9 +101,9 @@ impl LocalIdentity {
     }
 
     pub fn set_cluster(&self, cluster: ClusterId) {
-        let mut own = self.0.write();
-        own.0.cluster = Some(cluster);
-        own.1 = own.0.header();
+        let mut local = self.0.write();
+        local.0.cluster = Some(cluster);
+        local.1 = local.0.header();
     }
 
     /// True if this node advertises `address`.
@@ -121,28 +121,33 @@ impl LocalIdentity {
     /// # Errors
     /// An error that names both nodes and the mismatch, with a hint.
     pub fn authorize(&self, other: &Identity<&str>, service: Service) -> Result<(), Error> {
-        let own = &self.0.read().0;
-        if !own.versions.overlaps(other.versions) {
+        let local = &self.0.read().0;
+        if !local.versions.overlaps(other.versions) {
             let message = format!(
-                "incompatible protocol versions: {other} supports {}, but {own} supports {}",
-                other.versions, own.versions
+                "incompatible protocol versions: {other} supports {}, but {local} supports {}",
+                other.versions, local.versions
             );
             return Err(Error::unsupported(message).hint("Upgrade the node that has the older version."));
         }
-        match (other.cluster, own.cluster) {
-            _ if matches!(service, Service::Marks | Service::Bootstrap) => Ok(()),
-            (Some(theirs), Some(ours)) if theirs == ours => Ok(()),
-            (Some(theirs), Some(ours)) => {
-                let message = format!("{other} belongs to cluster {theirs}, but {own} belongs to cluster {ours}");
+        match (other.cluster, local.cluster) {
+            _ if matches!(service, Service::HighWaterMarks | Service::Bootstrap) => Ok(()),
+            (Some(remote_cluster), Some(local_cluster)) if remote_cluster == local_cluster => Ok(()),
+            (Some(remote_cluster), Some(local_cluster)) => {
+                let message = format!(
+                    "{other} belongs to cluster {remote_cluster}, but {local} belongs to cluster {local_cluster}"
+                );
                 Err(Error::new(ErrorKind::InvalidAuthorization, message).hint(
                     "Check the configuration of both nodes. \
 One of them uses the address or data directory of a node from another cluster.",
                 ))
             }
             _ if service == JOIN_SERVICE => Ok(()),
-            (theirs, _) => {
-                let (unjoined, verb) =
-                    if theirs.is_none() { (other.to_string(), "sends") } else { (own.to_string(), "accepts") };
+            (remote_cluster, _) => {
+                let (unjoined, verb) = if remote_cluster.is_none() {
+                    (other.to_string(), "sends")
+                } else {
+                    (local.to_string(), "accepts")
+                };
                 let message = format!(
                     "{unjoined} has not joined a cluster yet and {verb} only consensus requests, not {} requests",
                     service.name()
@@ -170,7 +175,7 @@ mod tests {
         for cluster in [None, Some(u64::MAX)] {
             let sent = identity((3, 4), cluster);
             let header = sent.header();
-            let parsed = Identity::read(&header).map(|parsed| Identity {
+            let parsed = Identity::parse(&header).map(|parsed| Identity {
                 node: parsed.node,
                 address: parsed.address.to_owned(),
                 versions: parsed.versions,
@@ -182,23 +187,23 @@ mod tests {
 
     #[test]
     fn admits_only_compatible_nodes_of_same_cluster() {
-        let admits = |own: Identity, other: Identity, service| {
+        let admits = |local: Identity, other: Identity, service| {
             let header = other.header();
-            Identity::read(&header).is_some_and(|other| LocalIdentity::new(own).authorize(&other, service).is_ok())
+            Identity::parse(&header).is_some_and(|other| LocalIdentity::new(local).authorize(&other, service).is_ok())
         };
-        let ours = || identity((2, 3), Some(1));
-        assert!(admits(ours(), ours(), Service::Sites));
-        for (other, joins) in [
+        let base_identity = || identity((2, 3), Some(1));
+        assert!(admits(base_identity(), base_identity(), Service::Sites));
+        for (other, may_join) in [
             (identity((2, 3), Some(2)), false),
             (identity((4, 5), Some(1)), false),
             (identity((1, 1), Some(1)), false),
             (identity((2, 3), None), true),
         ] {
-            for (one, another) in [(ours(), other.clone()), (other, ours())] {
+            for (one, another) in [(base_identity(), other.clone()), (other, base_identity())] {
                 assert!(!admits(one.clone(), another.clone(), Service::Sites), "{one:?} {another:?}");
-                assert_eq!(admits(one.clone(), another.clone(), Service::Consensus), joins, "{one:?} {another:?}");
+                assert_eq!(admits(one.clone(), another.clone(), Service::Consensus), may_join, "{one:?} {another:?}");
             }
         }
-        assert!(admits(ours(), identity((1, 2), Some(1)), Service::Sites));
+        assert!(admits(base_identity(), identity((1, 2), Some(1)), Service::Sites));
     }
 }

@@ -67,7 +67,7 @@ pub struct Options {
     /// saves most requests a handoff between threads.
     pub event_loop: Option<Handle>,
     /// Whether to compress outgoing messages. All nodes with protocol version 2 or later can decompress them.
-    pub compresses: bool,
+    pub compress: bool,
     /// The node's certificate. Without one, the node can listen only on a loopback address and does not authenticate
     /// its peers.
     pub tls: Option<PeerTls>,
@@ -90,7 +90,7 @@ impl Options {
             versions: Versions::CURRENT,
             sockets: Arc::new(Tcp),
             event_loop: None,
-            compresses: false,
+            compress: false,
             tls: None,
             disconnect_signal: DisconnectSignal::default(),
             connect_timeout: Duration::from_secs(3),
@@ -100,7 +100,7 @@ impl Options {
     }
 
     fn codec(&self) -> envelope::Codec {
-        envelope::Codec { compresses: self.compresses }
+        envelope::Codec { compress: self.compress }
     }
 
     fn local_identity(&self) -> identity::LocalIdentity {

@@ -191,15 +191,15 @@ impl Server {
             .auto_date_header(false)
             .serve_connection(TokioIo::new(stream), service);
         let mut connection = pin!(connection);
-        let ended = tokio::select! {
-            ended = &mut connection => ended,
+        let result = tokio::select! {
+            result = &mut connection => result,
             () = disconnect.wait() => return tracing::debug!("connection from {peer}: closed because the node reported it as lost"),
             _ = self.stopping.changed() => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
         };
-        match ended {
+        match result {
             Err(error) if is_protocol_error(&error) => {
                 let hint = "This port is only for cluster nodes. Clients connect to --sql-addr or --http-addr.";
                 tracing::warn!(hint, "closed connection from {peer}: {}", error_chain(&error));

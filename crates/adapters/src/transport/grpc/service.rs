@@ -47,13 +47,13 @@ impl Dispatcher {
     pub async fn respond(&self, request: Request<Incoming>, peer: &Peer, peer_node: &ConnectionPeer) -> Response<Body> {
         if self.is_misdirected(&request) {
             let error = Error::new(ErrorKind::SiteUnavailable, "request was sent to the wrong node");
-            let mut rejection = response(self.codec, one(Envelope::Error(error)));
+            let mut rejection = response(self.codec, single_envelope(Envelope::Error(error)));
             *rejection.status_mut() = StatusCode::MISDIRECTED_REQUEST;
             return rejection;
         }
         self.dispatch(request, peer, peer_node)
             .await
-            .unwrap_or_else(|error| response(self.codec, one(Envelope::Error(error))))
+            .unwrap_or_else(|error| response(self.codec, single_envelope(Envelope::Error(error))))
     }
 
     /// True if the request was sent to another member's address.
@@ -70,12 +70,12 @@ impl Dispatcher {
         peer: &Peer,
         peer_node: &ConnectionPeer,
     ) -> Result<Response<Body>> {
-        let (from, service, call) = self.admit(&request, peer)?;
+        let (from, service, call) = self.authorize_request(&request, peer)?;
         peer_node.get_or_init(|| from);
         let handler = self.handlers.of(service)?.clone();
         let mut request_stream = decode_request(request.into_body());
-        let opening = match request_stream.message().await {
-            Ok(Some(Envelope::Message(opening))) => opening,
+        let first_message = match request_stream.message().await {
+            Ok(Some(Envelope::Message(first_message))) => first_message,
             Ok(_) => return Err(Error::new(ErrorKind::ProtocolViolation, "request has no message")),
             Err(status) => {
                 let cause = describe_receive_error(&status, &format!("node {from}"));
@@ -84,31 +84,31 @@ impl Dispatcher {
         };
         match call {
             CallKind::Unary => {
-                let handling = async move { handler.handle_call(from, opening).await };
+                let handling = async move { handler.handle_call(from, first_message).await };
                 let reply = match service {
                     Service::Sites | Service::Groups => SpawnOnDrop::new(handling).await?,
                     _ => self.workers.spawn(handling).await.unwrap_or_else(|panic| Err(panicked(&panic)))?,
                 };
                 check_message_size(service, &reply)?;
-                Ok(response(self.codec, one(Envelope::Message(reply))))
+                Ok(response(self.codec, single_envelope(Envelope::Message(reply))))
             }
             CallKind::Streaming => {
-                let (handler_end, carrier) = RpcStream::pair();
-                let back = handler_end.outgoing.clone();
-                let handling = run_stream_handler(handler, from, opening, handler_end);
+                let (handler_end, transport_end) = RpcStream::pair();
+                let to_client = handler_end.outgoing.clone();
+                let handling = run_stream_handler(handler, from, first_message, handler_end);
                 let handling = match service {
                     Service::Sites => handling.boxed(),
                     _ => self.workers.spawn(handling).map(drop).boxed(),
                 };
-                Ok(response(self.codec, stream_response(handling, from, request_stream, back, carrier)))
+                Ok(response(self.codec, stream_response(handling, from, request_stream, to_client, transport_end)))
             }
         }
     }
 
     /// Authenticates and authorizes a request. Returns its sender, service and kind of call.
-    fn admit(&self, request: &Request<Incoming>, peer: &Peer) -> Result<(NodeId, Service, CallKind)> {
+    fn authorize_request(&self, request: &Request<Incoming>, peer: &Peer) -> Result<(NodeId, Service, CallKind)> {
         let from =
-            request.headers().get(identity::HEADER).and_then(Identity::read).ok_or_else(|| {
+            request.headers().get(identity::HEADER).and_then(Identity::parse).ok_or_else(|| {
                 Error::new(ErrorKind::ProtocolViolation, "request does not identify the sending node")
             })?;
         peer.verify(from.node)?;
@@ -124,7 +124,7 @@ fn panicked(panic: &JoinError) -> Error {
     Error::internal(format!("request handler panicked: {panic}"))
 }
 
-fn one(envelope: Envelope) -> impl Stream<Item = Envelope> + Send {
+fn single_envelope(envelope: Envelope) -> impl Stream<Item = Envelope> + Send {
     stream::once(ready(envelope))
 }
 
@@ -133,19 +133,19 @@ fn stream_response(
     handling: BoxFuture<'static, ()>,
     from: NodeId,
     mut request_stream: Streaming<Envelope>,
-    back: Outgoing,
+    to_client: Outgoing,
     RpcStream { outgoing: to, incoming }: RpcStream,
 ) -> StreamResponse {
-    let (mut client_alive, client_gone) = oneshot::channel::<()>();
+    let (mut client_alive, client_closed) = oneshot::channel::<()>();
     let receiving = async move {
         match forward_incoming(&mut request_stream, &format!("node {from}"), &to).await {
             Ok(()) => {
-                drop((to, back));
+                drop((to, to_client));
                 drain(request_stream).await;
             }
             Err(error) => {
                 // The client may still be able to receive the error.
-                let _ = tokio::join!(to.fail(error.clone()), back.fail(error));
+                let _ = tokio::join!(to.fail(error.clone()), to_client.fail(error));
                 client_alive.closed().await;
             }
         }
@@ -155,7 +155,7 @@ fn stream_response(
         // Poll in this order, so that the handler processes a received message immediately.
         tokio::join!(biased; receiving, handling);
     });
-    StreamResponse { handler: Some(driver), envelopes: outgoing_envelopes(incoming).take_until(client_gone).boxed() }
+    StreamResponse { handler: Some(driver), envelopes: outgoing_envelopes(incoming).take_until(client_closed).boxed() }
 }
 
 /// The response of a streaming call. Polling it also drives the handler, so a request and its response need no

@@ -36,22 +36,25 @@ impl PeerTls {
     /// valid.
     pub fn from_pem(ca: &[u8], certificate: &[u8], key: &[u8]) -> Result<PeerTls> {
         let mut roots = RootCertStore::empty();
-        for authority in chain(ca, "the authority's certificate")? {
-            roots.add(authority).map_err(|error| unusable("the authority's certificate", error))?;
+        for authority in parse_certificate_chain(ca, "the authority's certificate")? {
+            roots.add(authority).map_err(|error| tls_config_error("the authority's certificate", error))?;
         }
         let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
-        let chain = chain(certificate, "the node's certificate")?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| unusable("the node's key", error))?;
+        let chain = parse_certificate_chain(certificate, "the node's certificate")?;
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| tls_config_error("the node's key", error))?;
 
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let verifier = verifier.build().map_err(|error| unusable("the authority's certificate", error))?;
+        let verifier = verifier.build().map_err(|error| tls_config_error("the authority's certificate", error))?;
         // Fail now. Otherwise every peer would reject the certificate and report that only in its own log.
         verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(|error| {
-            unusable("the node's certificate", describe_certificate_error(&error).unwrap_or_else(|| error.to_string()))
-                .hint(REISSUE_HINT)
+            tls_config_error(
+                "the node's certificate",
+                describe_certificate_error(&error).unwrap_or_else(|| error.to_string()),
+            )
+            .hint(REISSUE_HINT)
         })?;
 
-        let mismatch = |error| unusable("the node's certificate and key", error);
+        let mismatch = |error| tls_config_error("the node's certificate and key", error);
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .map_err(mismatch)?
@@ -78,7 +81,7 @@ impl PeerTls {
     /// `ConfigurationFile` if it does not.
     pub(super) fn check_node(&self, node: NodeId) -> Result<()> {
         check_node_name(&self.certificate, node)
-            .map_err(|reason| unusable("the node's certificate", reason).hint(REISSUE_HINT))
+            .map_err(|reason| tls_config_error("the node's certificate", reason).hint(REISSUE_HINT))
     }
 
     pub(super) async fn connect<S>(&self, host: &str, stream: S) -> io::Result<client::TlsStream<S>>
@@ -143,7 +146,7 @@ fn check_node_name(certificate: &CertificateDer<'_>, node: NodeId) -> Result<(),
 }
 
 /// Converts a TLS error to one that states which side's certificate is at fault. Returns `None` for other errors.
-pub(super) fn explain_tls_error(error: &io::Error, other: &str) -> Option<Error> {
+pub(super) fn explain_tls_error(error: &io::Error, peer: &str) -> Option<Error> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
     let (message, hint) = match error {
         rustls::Error::AlertReceived(alert) => {
@@ -152,16 +155,16 @@ pub(super) fn explain_tls_error(error: &io::Error, other: &str) -> Option<Error>
                 AlertDescription::UnknownCA | AlertDescription::DecryptError => {
                     "was not issued by that node's authority"
                 }
-                _ => return Some(unavailable(format!("{other} rejected this node's certificate: {alert:?}"))),
+                _ => return Some(unavailable(format!("{peer} rejected this node's certificate: {alert:?}"))),
             };
-            (format!("{other} rejected this node's certificate, which {reason}"), REISSUE_HINT)
+            (format!("{peer} rejected this node's certificate, which {reason}"), REISSUE_HINT)
         }
-        rustls::Error::NoCertificatesPresented => (format!("{other} presented no certificate"), REISSUE_HINT),
+        rustls::Error::NoCertificatesPresented => (format!("{peer} presented no certificate"), REISSUE_HINT),
         rustls::Error::InvalidMessage(_) => (
-            format!("{other} does not use TLS"),
+            format!("{peer} does not use TLS"),
             "Configure certificates either on all nodes of the cluster or on none.",
         ),
-        _ => (format!("{other} presented a certificate that {}", describe_certificate_error(error)?), REISSUE_HINT),
+        _ => (format!("{peer} presented a certificate that {}", describe_certificate_error(error)?), REISSUE_HINT),
     };
     Some(unavailable(message).hint(hint))
 }
@@ -182,13 +185,14 @@ fn describe_certificate_error(error: &rustls::Error) -> Option<String> {
     })
 }
 
-fn chain(pem: &[u8], subject: &str) -> Result<Vec<CertificateDer<'static>>> {
-    let chain: Vec<_> =
-        CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|error| unusable(subject, error))?;
-    if chain.is_empty() { Err(unusable(subject, "the file contains no certificate")) } else { Ok(chain) }
+fn parse_certificate_chain(pem: &[u8], subject: &str) -> Result<Vec<CertificateDer<'static>>> {
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(pem)
+        .collect::<Result<_, _>>()
+        .map_err(|error| tls_config_error(subject, error))?;
+    if chain.is_empty() { Err(tls_config_error(subject, "the file contains no certificate")) } else { Ok(chain) }
 }
 
-fn unusable(subject: &str, reason: impl fmt::Display) -> Error {
+fn tls_config_error(subject: &str, reason: impl fmt::Display) -> Error {
     Error::new(ErrorKind::ConfigurationFile, format!("{subject}: {reason}"))
 }
 

@@ -7,17 +7,17 @@ use super::scope::{Scope, column, from};
 use super::value;
 use crate::rng::Rng;
 
-const COMPARE: [&str; 6] = ["=", "<>", "<", "<=", ">", ">="];
+const COMPARISON_OPERATORS: [&str; 6] = ["=", "<>", "<", "<=", ">", ">="];
 
 /// Generates a condition with subqueries up to `depth` levels deep. It has one main predicate, and rarely a second one.
 pub fn condition(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
-    let asked = if depth > 0 { with_subquery(rng, schema, scopes, depth) } else { comparison(rng, scopes) };
+    let predicate = if depth > 0 { with_subquery(rng, schema, scopes, depth) } else { comparison(rng, scopes) };
     match rng.below(20) {
-        0 | 1 => format!("{asked} AND {}", comparison(rng, scopes)),
-        2 | 3 => format!("({asked} OR {})", comparison(rng, scopes)),
-        4 | 5 => format!("NOT ({asked})"),
-        6 => format!("({asked}) IS {}", rng.pick(&["TRUE", "NOT TRUE", "FALSE", "UNKNOWN"])),
-        _ => asked,
+        0 | 1 => format!("{predicate} AND {}", comparison(rng, scopes)),
+        2 | 3 => format!("({predicate} OR {})", comparison(rng, scopes)),
+        4 | 5 => format!("NOT ({predicate})"),
+        6 => format!("({predicate}) IS {}", rng.pick(&["TRUE", "NOT TRUE", "FALSE", "UNKNOWN"])),
+        _ => predicate,
     }
 }
 
@@ -27,8 +27,8 @@ pub fn comparison(rng: &mut Rng, scopes: &[Scope]) -> String {
     match rng.below(10) {
         0 => format!("{left} IS NULL"),
         1 => format!("{left} IS NOT NULL"),
-        2..=6 => format!("{left} {} {}", rng.pick(&COMPARE), column(rng, scopes)),
-        _ => format!("{left} {} {}", rng.pick(&COMPARE), value(rng)),
+        2..=6 => format!("{left} {} {}", rng.pick(&COMPARISON_OPERATORS), column(rng, scopes)),
+        _ => format!("{left} {} {}", rng.pick(&COMPARISON_OPERATORS), value(rng)),
     }
 }
 
@@ -43,15 +43,15 @@ pub fn operand(rng: &mut Rng, scopes: &[Scope]) -> String {
 }
 
 fn with_subquery(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
-    let (left, compare) = (operand(rng, scopes), *rng.pick(&COMPARE));
+    let (left, operator) = (operand(rng, scopes), *rng.pick(&COMPARISON_OPERATORS));
     match rng.below(12) {
-        0 | 1 => format!("{left} IN ({})", values(rng, schema, scopes, depth)),
-        2..=4 => format!("{left} NOT IN ({})", values(rng, schema, scopes, depth)),
+        0 | 1 => format!("{left} IN ({})", single_column_query(rng, schema, scopes, depth)),
+        2..=4 => format!("{left} NOT IN ({})", single_column_query(rng, schema, scopes, depth)),
         5 | 6 => format!("EXISTS ({})", exists_query(rng, schema, scopes, depth)),
         7 => format!("NOT EXISTS ({})", exists_query(rng, schema, scopes, depth)),
-        8 => format!("{left} {compare} ANY ({})", values(rng, schema, scopes, depth)),
-        9 => format!("{left} {compare} ALL ({})", values(rng, schema, scopes, depth)),
-        _ => format!("{left} {compare} ({})", scalar(rng, schema, scopes, depth)),
+        8 => format!("{left} {operator} ANY ({})", single_column_query(rng, schema, scopes, depth)),
+        9 => format!("{left} {operator} ALL ({})", single_column_query(rng, schema, scopes, depth)),
+        _ => format!("{left} {operator} ({})", scalar(rng, schema, scopes, depth)),
     }
 }
 
@@ -60,8 +60,8 @@ pub fn body(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> (
     let (mut text, scope) = from(rng, schema, scopes, &mut vec![], 3);
     let inner = [scopes, &[scope]].concat();
     if rng.chance(85) {
-        let deeper = if rng.chance(35) { depth.saturating_sub(1) } else { 0 };
-        text = format!("{text} WHERE {}", condition(rng, schema, &inner, deeper));
+        let subquery_depth = if rng.chance(35) { depth.saturating_sub(1) } else { 0 };
+        text = format!("{text} WHERE {}", condition(rng, schema, &inner, subquery_depth));
     }
     (format!("FROM {text}"), inner)
 }
@@ -72,7 +72,7 @@ fn innermost(scopes: &[Scope]) -> &Scope {
 }
 
 /// Generates a query with one column.
-fn values(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
+fn single_column_query(rng: &mut Rng, schema: &Schema, scopes: &[Scope], depth: usize) -> String {
     let (body, inner) = body(rng, schema, scopes, depth);
     let column = innermost(&inner).column(rng);
     match rng.below(20) {

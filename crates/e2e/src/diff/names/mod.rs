@@ -28,7 +28,7 @@ pub fn program(seed: u64) -> Program {
     let mut statements = schema.create(&mut rng);
     statements.extend((0..schema.tables.len()).flat_map(|table| rows(&mut rng, &schema, table)));
     for _ in 0..8 {
-        statements.extend(same_condition(&mut rng, &schema));
+        statements.extend(statements_with_same_condition(&mut rng, &schema));
         statements.push(joined_write(&mut rng, &schema));
         statements.extend((0..4).map(|_| query(&mut rng, &schema)));
         statements.push(shadowed_table_query(&mut rng, &schema));
@@ -40,19 +40,19 @@ pub fn program(seed: u64) -> Program {
 fn rows(rng: &mut Rng, schema: &Schema, table: usize) -> Vec<Statement> {
     let table = &schema.tables[table];
     let count = if rng.chance(8) { 0 } else { rng.between(1, 9) };
-    let conflict = if table.key > 0 { " ON CONFLICT DO NOTHING" } else { "" };
+    let conflict = if table.key_len > 0 { " ON CONFLICT DO NOTHING" } else { "" };
     (0..count)
         .map(|_| {
             let values: Vec<String> = (table.columns.iter())
                 .map(|c| if !c.not_null && rng.chance(20) { "NULL".to_owned() } else { value(rng) })
                 .collect();
-            Statement::plain(format!("INSERT INTO {} VALUES ({}){conflict}", table.name, values.join(", ")))
+            Statement::from_sql(format!("INSERT INTO {} VALUES ({}){conflict}", table.name, values.join(", ")))
         })
         .collect()
 }
 
 fn rolled_back(sql: String) -> Statement {
-    Statement { rolled_back: true, ..Statement::plain(sql) }
+    Statement { rolled_back: true, ..Statement::from_sql(sql) }
 }
 
 /// Chooses the target table of a statement, and returns its SQL text and scope.
@@ -68,21 +68,22 @@ fn target(rng: &mut Rng, schema: &Schema) -> (String, Scope) {
 }
 
 /// Chooses a non-key column for an UPDATE to set.
-fn settable(rng: &mut Rng, scope: &Scope) -> String {
+fn pick_updatable_column(rng: &mut Rng, scope: &Scope) -> String {
     rng.pick(&scope.unqualified[1..]).clone()
 }
 
 /// Generates four statements with one condition: as a filter, as an output column, in an UPDATE and in a DELETE.
-fn same_condition(rng: &mut Rng, schema: &Schema) -> [Statement; 4] {
+fn statements_with_same_condition(rng: &mut Rng, schema: &Schema) -> [Statement; 4] {
     let (table, scope) = target(rng, schema);
-    let column = settable(rng, &scope);
+    let column = pick_updatable_column(rng, &scope);
     let scopes = [scope];
     let condition = condition(rng, schema, &scopes, 2);
-    let new = if rng.chance(80) { operand(rng, &scopes) } else { format!("({})", scalar(rng, schema, &scopes, 0)) };
+    let new_value =
+        if rng.chance(80) { operand(rng, &scopes) } else { format!("({})", scalar(rng, schema, &scopes, 0)) };
     [
-        Statement::plain(format!("SELECT * FROM {table} WHERE {condition}")),
-        Statement::plain(format!("SELECT *, ({condition}) FROM {table}")),
-        rolled_back(format!("UPDATE {table} SET {column} = {new} WHERE {condition} RETURNING *")),
+        Statement::from_sql(format!("SELECT * FROM {table} WHERE {condition}")),
+        Statement::from_sql(format!("SELECT *, ({condition}) FROM {table}")),
+        rolled_back(format!("UPDATE {table} SET {column} = {new_value} WHERE {condition} RETURNING *")),
         rolled_back(format!("DELETE FROM {table} WHERE {condition} RETURNING *")),
     ]
 }
@@ -91,13 +92,15 @@ fn same_condition(rng: &mut Rng, schema: &Schema) -> [Statement; 4] {
 fn joined_write(rng: &mut Rng, schema: &Schema) -> Statement {
     let (table, scope) = target(rng, schema);
     let name = scope.tables[0].0.clone();
-    let (others, beside) = from(rng, schema, &[], &mut vec![name.clone()], 2);
-    let (column, source) = (settable(rng, &scope), rng.pick(&scope.unqualified).clone());
-    let condition = condition(rng, schema, &[scope.combined_with(&beside)], 1);
+    let (joined_tables, joined_scope) = from(rng, schema, &[], &mut vec![name.clone()], 2);
+    let (column, source) = (pick_updatable_column(rng, &scope), rng.pick(&scope.unqualified).clone());
+    let condition = condition(rng, schema, &[scope.combined_with(&joined_scope)], 1);
     rolled_back(if rng.chance(50) {
-        format!("UPDATE {table} SET {column} = {name}.{source} FROM {others} WHERE {condition} RETURNING {name}.*")
+        format!(
+            "UPDATE {table} SET {column} = {name}.{source} FROM {joined_tables} WHERE {condition} RETURNING {name}.*"
+        )
     } else {
-        format!("DELETE FROM {table} USING {others} WHERE {condition} RETURNING {name}.*")
+        format!("DELETE FROM {table} USING {joined_tables} WHERE {condition} RETURNING {name}.*")
     })
 }
 
@@ -131,22 +134,27 @@ fn query(rng: &mut Rng, schema: &Schema) -> Statement {
             let (one, other) = *rng.pick(&[("x", "id"), ("id", "ref"), ("ref", "y")]);
             let (a, b) = (scope.column(rng), scope.column(rng));
             let sql = format!("SELECT {a} AS {one}, {b} AS {other} {body} ORDER BY {other}, {one}");
-            return Statement { ordered: true, ..Statement::plain(sql) };
+            return Statement { ordered: true, ..Statement::from_sql(sql) };
         }
         _ => {
             // GROUP BY must resolve to input columns, even if output columns have the same names.
-            let Some(column) = scope.unique(rng) else { return Statement::plain(format!("SELECT * {body}")) };
+            let Some(column) = scope.unambiguous_column(rng) else {
+                return Statement::from_sql(format!("SELECT * {body}"));
+            };
             format!("SELECT {} AS {column} {body} GROUP BY {column}", aggregate(rng, scope))
         }
     };
-    Statement::plain(sql)
+    Statement::from_sql(sql)
 }
 
 /// Generates a query in which a WITH query shadows a table.
 fn shadowed_table_query(rng: &mut Rng, schema: &Schema) -> Statement {
-    let (mut schema, at) = (schema.clone(), rng.below(schema.tables.len()));
-    schema.tables[at].columns.truncate(2);
-    let (hidden, source) = (schema.tables[at].name.clone(), rng.pick(&schema.tables).name.clone());
+    let (mut schema, table_index) = (schema.clone(), rng.below(schema.tables.len()));
+    schema.tables[table_index].columns.truncate(2);
+    let (shadowed_name, source) = (schema.tables[table_index].name.clone(), rng.pick(&schema.tables).name.clone());
     let query = query(rng, &schema);
-    Statement { sql: format!("WITH {hidden} AS (SELECT ref AS id, id AS ref FROM {source}) {}", query.sql), ..query }
+    Statement {
+        sql: format!("WITH {shadowed_name} AS (SELECT ref AS id, id AS ref FROM {source}) {}", query.sql),
+        ..query
+    }
 }

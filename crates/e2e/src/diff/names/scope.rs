@@ -29,17 +29,17 @@ impl Scope {
         }
     }
 
-    fn has_once(&self, column: &str) -> bool {
+    fn is_unambiguous(&self, column: &str) -> bool {
         self.unqualified.iter().filter(|c| *c == column).count() == 1
     }
 
     /// Chooses a column that is unambiguous without a table name, if there is one.
-    pub fn unique(&self, rng: &mut Rng) -> Option<String> {
-        self.unique_in(rng, self)
+    pub fn unambiguous_column(&self, rng: &mut Rng) -> Option<String> {
+        self.unambiguous_column_in(rng, self)
     }
 
-    fn unique_in(&self, rng: &mut Rng, seen: &Scope) -> Option<String> {
-        let unique: Vec<&String> = self.unqualified.iter().filter(|c| seen.has_once(c)).collect();
+    fn unambiguous_column_in(&self, rng: &mut Rng, full_scope: &Scope) -> Option<String> {
+        let unique: Vec<&String> = self.unqualified.iter().filter(|c| full_scope.is_unambiguous(c)).collect();
         (!unique.is_empty()).then(|| (*rng.pick(&unique)).clone())
     }
 
@@ -49,9 +49,9 @@ impl Scope {
     }
 
     /// Chooses a column and names it so that it is unambiguous in `full_scope`, which includes this scope.
-    fn column_in(&self, rng: &mut Rng, seen: &Scope) -> String {
+    fn column_in(&self, rng: &mut Rng, full_scope: &Scope) -> String {
         if rng.chance(50)
-            && let Some(column) = self.unique_in(rng, seen)
+            && let Some(column) = self.unambiguous_column_in(rng, full_scope)
         {
             return column;
         }
@@ -72,12 +72,12 @@ impl Scope {
 pub fn column(rng: &mut Rng, scopes: &[Scope]) -> String {
     let innermost = scopes.len() - 1;
     for _ in 0..20 {
-        let mut at = innermost;
-        while at > 0 && rng.chance(40) {
-            at -= 1;
+        let mut level = innermost;
+        while level > 0 && rng.chance(40) {
+            level -= 1;
         }
-        let name = scopes[at].column(rng);
-        if !scopes[at + 1..].iter().any(|scope| scope.defines(&name)) {
+        let name = scopes[level].column(rng);
+        if !scopes[level + 1..].iter().any(|scope| scope.defines(&name)) {
             return name;
         }
     }
@@ -110,8 +110,8 @@ fn item(rng: &mut Rng, schema: &Schema, used: &mut Vec<String>) -> (String, Scop
         17 => {
             // The column alias list may be shorter than the table's column list.
             let renamed = [&["ref".to_owned(), "id".to_owned()], &columns[2..]].concat();
-            let listed = if rng.chance(50) { renamed.len() } else { 2 };
-            (format!("{name} AS {alias} ({})", renamed[..listed].join(", ")), Scope::of(alias, renamed))
+            let alias_count = if rng.chance(50) { renamed.len() } else { 2 };
+            (format!("{name} AS {alias} ({})", renamed[..alias_count].join(", ")), Scope::of(alias, renamed))
         }
         18 | 19 => {
             let names = *rng.pick(&[&["x"][..], &["id", "y"], &["ref", "id"], &["z", "x", "id"]]);
@@ -137,7 +137,7 @@ pub fn from(
         if !rng.chance(45) {
             break;
         }
-        let (right, beside) = if joined == 1 && rng.chance(8) {
+        let (right, right_scope) = if joined == 1 && rng.chance(8) {
             let (a, left) = item(rng, schema, used);
             let (b, right) = item(rng, schema, used);
             let (inside, scope) = join(rng, outer, (a, left), (b, right));
@@ -145,16 +145,17 @@ pub fn from(
         } else {
             item(rng, schema, used)
         };
-        (text, scope) = join(rng, outer, (text, scope), (right, beside));
+        (text, scope) = join(rng, outer, (text, scope), (right, right_scope));
     }
     (text, scope)
 }
 
 fn join(rng: &mut Rng, outer: &[Scope], (left, a): (String, Scope), (right, b): (String, Scope)) -> (String, Scope) {
     let kind = *rng.pick(&["JOIN", "JOIN", "LEFT JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"]);
-    let mut both = a.combined_with(&b);
+    let mut combined = a.combined_with(&b);
     let shared: Vec<String> = a.unqualified.iter().filter(|c| b.unqualified.contains(c)).cloned().collect();
-    let mut merged: Vec<String> = shared.iter().filter(|c| a.has_once(c) && b.has_once(c)).cloned().collect();
+    let mut merged: Vec<String> =
+        shared.iter().filter(|c| a.is_unambiguous(c) && b.is_unambiguous(c)).cloned().collect();
     let text = match rng.below(10) {
         0..=4 if !merged.is_empty() => {
             while merged.len() > 1 && (merged.len() > 2 || rng.chance(70)) {
@@ -170,16 +171,16 @@ fn join(rng: &mut Rng, outer: &[Scope], (left, a): (String, Scope), (right, b): 
         }
         _ => {
             merged.clear();
-            let mut on = format!("{} = {}", a.column_in(rng, &both), b.column_in(rng, &both));
+            let mut on = format!("{} = {}", a.column_in(rng, &combined), b.column_in(rng, &combined));
             // PostgreSQL supports FULL JOIN only with equality conditions.
             if kind != "FULL JOIN" && rng.chance(30) {
-                let scopes = [outer, std::slice::from_ref(&both)].concat();
+                let scopes = [outer, std::slice::from_ref(&combined)].concat();
                 on = format!("{on} AND {}", super::condition::comparison(rng, &scopes));
             }
             format!("{left} {kind} {right} ON {on}")
         }
     };
-    both.unqualified.retain(|c| !merged.contains(c));
-    both.unqualified.splice(0..0, merged);
-    (text, both)
+    combined.unqualified.retain(|c| !merged.contains(c));
+    combined.unqualified.splice(0..0, merged);
+    (text, combined)
 }

@@ -49,9 +49,9 @@ fn assert_exit_code(code: i32, command: Child) -> io::Result<String> {
 
 /// Waits until a node rejects SQL clients with `reason`, and returns its response to `/ready`.
 fn wait_for_not_ready(cluster: &Cluster, id: usize, reason: &str) -> io::Result<String> {
-    let (node, began) = (cluster.node(id), Instant::now());
+    let (node, started) = (cluster.node(id), Instant::now());
     while !node.connect().is_err_and(|error| error.sqlstate() == Some("57P03") && error.to_string().contains(reason)) {
-        assert!(began.elapsed() < CLUSTER_TIMEOUT, "node {id} did not report {reason:?}");
+        assert!(started.elapsed() < CLUSTER_TIMEOUT, "node {id} did not report {reason:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(node.get("/health")?.0, 200);
@@ -68,8 +68,8 @@ fn init_creates_one_cluster_once_all_nodes_respond() -> TestResult {
     for id in 1..=2 {
         assert!(wait_for_not_ready(&cluster, id, NO_CLUSTER)?.contains("atoll init"));
     }
-    let refused = assert_exit_code(1, start_init(&join, "1s")?)?;
-    assert!(refused.contains(&host_name(&cluster, 3)), "{refused}");
+    let failure_output = assert_exit_code(1, start_init(&join, "1s")?)?;
+    assert!(failure_output.contains(&host_name(&cluster, 3)), "{failure_output}");
     assert_eq!(cluster.node(2).log_output().matches(NO_CLUSTER).count(), 1);
 
     // Node 1, which will found the cluster, is restarted while two `atoll init` commands wait.
@@ -128,10 +128,10 @@ fn shared_password_works_when_init_returns() -> TestResult {
     (1..=2).try_for_each(|id| cluster.launch(id))?;
     assert_exit_code(0, start_init(&join_list(&cluster), "60s")?)?;
     for id in 1..=2 {
-        for (password, is_right) in [("s3cret", true), ("wrong", false)] {
+        for (password, is_correct) in [("s3cret", true), ("wrong", false)] {
             let url = format!("postgres://atoll:{password}@{}/atoll", cluster.node(id).address());
             let output = atoll_command()?.args(["sql", "-c", "SELECT 1", &url]).output()?;
-            assert_eq!(output.status.success(), is_right, "{}", String::from_utf8_lossy(&output.stderr));
+            assert_eq!(output.status.success(), is_correct, "{}", String::from_utf8_lossy(&output.stderr));
         }
     }
     Ok(())

@@ -8,23 +8,23 @@ use std::time::Instant;
 /// Runs a two-statement transaction on each of two nodes. Both first statements finish before either second statement
 /// starts. Returns each transaction's SQLSTATE, or `None` if it committed.
 fn run_interleaved(cluster: &Cluster, statements: [[&str; 2]; 2]) -> Vec<Option<String>> {
-    let (barrier, began) = (std::sync::Barrier::new(2), Instant::now());
+    let (barrier, started) = (std::sync::Barrier::new(2), Instant::now());
     let run = |node: usize, [first, second]: [&str; 2]| {
         let mut client = cluster.node(node).connect()?;
         client.query("BEGIN")?;
-        let done = client.query(first);
+        let first_result = client.query(first);
         barrier.wait();
-        done?;
+        first_result?;
         client.query(second)?;
         client.query("COMMIT")
     };
     let outcomes = std::thread::scope(|scope| {
-        let both = [(1, statements[0]), (2, statements[1])].map(|(node, both)| scope.spawn(move || run(node, both)));
-        both.map(|thread| thread.join().expect("client thread should not panic"))
+        let pair = [(1, statements[0]), (2, statements[1])].map(|(node, pair)| scope.spawn(move || run(node, pair)));
+        pair.map(|thread| thread.join().expect("client thread should not panic"))
     });
     let sqlstate = |error: atoll_e2e::wire::Error| error.sqlstate().unwrap_or("lost").to_owned();
     let outcomes = outcomes.into_iter().map(|outcomes| outcomes.err().map(sqlstate)).collect();
-    println!("{statements:?}: {outcomes:?} after {:?}", began.elapsed());
+    println!("{statements:?}: {outcomes:?} after {:?}", started.elapsed());
     outcomes
 }
 
@@ -47,7 +47,7 @@ fn resolves_deadlock_across_nodes() -> TestResult {
         let outcomes = run_interleaved(&cluster, statements);
         assert_eq!(outcomes.iter().flatten().collect::<Vec<_>>(), ["40P01"], "{statements:?}");
         let committed =
-            statements.iter().zip(&outcomes).filter(|(_, outcomes)| outcomes.is_none()).flat_map(|(both, _)| both);
+            statements.iter().zip(&outcomes).filter(|(_, outcomes)| outcomes.is_none()).flat_map(|(pair, _)| pair);
         updates += committed.filter(|sql| sql.starts_with("UPDATE")).count();
     }
     let sum = client.query("SELECT a.n + b.n FROM a, b")?;

@@ -9,7 +9,7 @@ mod deadlocks;
 mod disks;
 mod serializable;
 
-use atoll_e2e::bank::{TOTAL, Teller, create_in_cluster, wait_and_audit};
+use atoll_e2e::bank::{TOTAL_BALANCE, Teller, create_in_cluster, wait_and_audit};
 use atoll_e2e::budget;
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::rng::Rng;
@@ -24,7 +24,7 @@ const CLIENTS: i64 = 4;
 /// Runs transfers on any node that accepts the connection, and reconnects when the connection is lost.
 fn run_teller(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Result<(), atoll_e2e::wire::Error> {
     while !stop.load(Ordering::Relaxed) {
-        teller.work(cluster, stop)?;
+        teller.run_transfers(cluster, stop)?;
         std::thread::sleep(Duration::from_millis(5));
     }
     Ok(())
@@ -33,13 +33,13 @@ fn run_teller(teller: &mut Teller, cluster: &Cluster, stop: &AtomicBool) -> Resu
 /// Runs `clients` threads for `duration`. Each thread receives its zero-based index and a stop flag.
 fn run_concurrently<T: Send>(
     clients: usize,
-    time: Duration,
+    duration: Duration,
     work: impl Fn(usize, &AtomicBool) -> Result<T, atoll_e2e::wire::Error> + Sync,
 ) -> Result<Vec<T>, atoll_e2e::wire::Error> {
     let (work, stop) = (&work, &AtomicBool::new(false));
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..clients).map(|n| scope.spawn(move || work(n, stop))).collect();
-        std::thread::sleep(time);
+        std::thread::sleep(duration);
         stop.store(true, Ordering::Relaxed);
         workers.into_iter().map(|worker| worker.join().expect("client thread should not panic")).collect()
     })
@@ -55,10 +55,10 @@ fn run_with_fault(
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let workers: Vec<_> = tellers.iter_mut().map(|t| scope.spawn(|| run_teller(t, cluster, &stop))).collect();
-        let prober = scope.spawn(|| longest_gap(cluster, &stop));
-        let stopped = &stop;
+        let prober = scope.spawn(|| longest_write_gap(cluster, &stop));
+        let stop_flag = &stop;
         let readers: Vec<_> =
-            (1..=cluster.size()).map(|id| scope.spawn(move || check_sums(cluster, id, stopped))).collect();
+            (1..=cluster.size()).map(|id| scope.spawn(move || check_sums(cluster, id, stop_flag))).collect();
         std::thread::sleep(Duration::from_millis(500));
         let fault_result = inject_fault();
         std::thread::sleep(Duration::from_secs(4));
@@ -79,7 +79,7 @@ fn run_with_fault(
 /// Repeatedly sums all accounts on one node and checks that concurrent transfers never change the total. Returns the
 /// number of successful reads.
 fn check_sums(cluster: &Cluster, id: usize, stop: &AtomicBool) -> Result<usize, String> {
-    let (mut seen, mut client) = (0, None);
+    let (mut successful_reads, mut client) = (0, None);
     while !stop.load(Ordering::Relaxed) {
         let connection = match client.take() {
             Some(client) => Ok(client),
@@ -91,41 +91,41 @@ fn check_sums(cluster: &Cluster, id: usize, stop: &AtomicBool) -> Result<usize, 
             Ok((connection, sum.scalar().map(str::to_owned)))
         });
         match read {
-            Ok((connection, sum)) if sum == Some(TOTAL.to_string()) => {
-                (seen, client) = (seen + 1, Some(connection));
+            Ok((connection, sum)) if sum == Some(TOTAL_BALANCE.to_string()) => {
+                (successful_reads, client) = (successful_reads + 1, Some(connection));
             }
-            Ok((_, sum)) => return Err(format!("node {id} read a sum of {sum:?} instead of {TOTAL}")),
+            Ok((_, sum)) => return Err(format!("node {id} read a sum of {sum:?} instead of {TOTAL_BALANCE}")),
             Err(_) => std::thread::sleep(Duration::from_millis(20)),
         }
     }
-    Ok(seen)
+    Ok(successful_reads)
 }
 
 /// Updates the probe row repeatedly, reconnecting after each failure. Returns the longest interval between successful
 /// writes.
-fn longest_gap(cluster: &Cluster, stop: &AtomicBool) -> Duration {
-    let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+fn longest_write_gap(cluster: &Cluster, stop: &AtomicBool) -> Duration {
+    let (mut last_write_at, mut longest) = (Instant::now(), Duration::ZERO);
     let mut client = None;
     while !stop.load(Ordering::Relaxed) {
         let connection = match client.take() {
             Some(client) => Ok(client),
             None => cluster.connect(),
         };
-        let written = connection.and_then(|mut connection| {
+        let result = connection.and_then(|mut connection| {
             connection.set_timeout(Duration::from_secs(5))?;
             connection.query("UPDATE probe SET n = n + 1 WHERE id = 1")?;
             Ok(connection)
         });
-        match written {
+        match result {
             Ok(connection) => {
                 client = Some(connection);
-                longest = longest.max(last.elapsed());
-                last = Instant::now();
+                longest = longest.max(last_write_at.elapsed());
+                last_write_at = Instant::now();
             }
             Err(_) => std::thread::sleep(Duration::from_millis(5)),
         }
     }
-    longest.max(last.elapsed())
+    longest.max(last_write_at.elapsed())
 }
 
 #[test]
@@ -145,8 +145,8 @@ fn every_node_accepts_clients_and_sees_same_data() -> TestResult {
     }
     for id in 1..=cluster.size() {
         let mut client = cluster.node(id).connect()?;
-        let each = client.query("SELECT at, count(*) FROM t GROUP BY at ORDER BY at")?.rows;
-        assert_eq!(each.len(), 3);
+        let counts_by_node = client.query("SELECT at, count(*) FROM t GROUP BY at ORDER BY at")?.rows;
+        assert_eq!(counts_by_node.len(), 3);
         let error = client.query("INSERT INTO t VALUES (150, 'twice')").expect_err("duplicate key should be rejected");
         assert_eq!(error.sqlstate(), Some("23505"));
     }
@@ -161,29 +161,32 @@ fn distributed_commit_timestamps_follow_commit_order() -> TestResult {
     let mut clients = (1..=3).map(|id| cluster.node(id).connect()).collect::<Result<Vec<_>, _>>()?;
     let mut next = 0;
     // Insert ten rows at a time so that each transaction spans all nodes.
-    let mut commit_at = |client: &mut atoll_e2e::wire::Client| {
+    let mut commit_rows = |client: &mut atoll_e2e::wire::Client| {
         next += 10;
         client.query(&format!("INSERT INTO t SELECT g FROM generate_series({next}, {next} + 9) g"))
     };
     let log = "FROM atoll.transactions_log WHERE commit_timestamp IS NOT NULL";
     // A newly formed cluster must first elect the node that issues timestamps.
-    let began = Instant::now();
+    let started = Instant::now();
     while cluster.connect()?.query(&format!("SELECT count(*) {log}"))?.scalar() == Some("0") {
-        assert!(began.elapsed() < Duration::from_secs(30), "no commit has a timestamp");
-        commit_at(&mut clients[0])?;
+        assert!(started.elapsed() < Duration::from_secs(30), "no commit has a timestamp");
+        commit_rows(&mut clients[0])?;
     }
     let before = cluster.connect()?.query(&format!("SELECT max(commit_timestamp) {log}"))?;
     let before = before.scalar().ok_or("no timestamp")?.to_owned();
-    let turns: Vec<usize> = (0..30).map(|turn| turn % 3).collect();
-    for turn in &turns {
-        commit_at(&mut clients[*turn])?;
+    let client_indexes: Vec<usize> = (0..30).map(|client_index| client_index % 3).collect();
+    for client_index in &client_indexes {
+        commit_rows(&mut clients[*client_index])?;
     }
     // A commit appears in the log only after its decision record is removed, which happens shortly afterwards.
     std::thread::sleep(Duration::from_millis(500));
     let node = "substring(transaction_name FROM '^atoll_[^_]+_([0-9]+)')";
-    let order = format!("SELECT {node} {log} AND commit_timestamp > {before} ORDER BY commit_timestamp");
-    let nodes: Vec<_> = clients[1].query(&order)?.rows.into_iter().map(|row| row[0].clone()).collect();
-    assert_eq!(nodes, turns.iter().map(|turn| Some((turn + 1).to_string())).collect::<Vec<_>>());
+    let ordered_nodes_sql = format!("SELECT {node} {log} AND commit_timestamp > {before} ORDER BY commit_timestamp");
+    let nodes: Vec<_> = clients[1].query(&ordered_nodes_sql)?.rows.into_iter().map(|row| row[0].clone()).collect();
+    assert_eq!(
+        nodes,
+        client_indexes.iter().map(|client_index| Some((client_index + 1).to_string())).collect::<Vec<_>>()
+    );
     Ok(())
 }
 
@@ -207,7 +210,7 @@ fn alters_table_while_every_node_writes() -> TestResult {
             Ok(written)
         };
         let writers: Vec<_> = (1..=3).map(|id| scope.spawn(move || write(id))).collect();
-        let changed: TestResult = (1..=6).try_for_each(|n| {
+        let alter_result: TestResult = (1..=6).try_for_each(|n| {
             let mut client = cluster.node(1 + n % 3).connect()?;
             client.query(&format!("ALTER TABLE t ADD COLUMN c{n} int DEFAULT {n}"))?;
             // The next statement sees the new column, even on another node.
@@ -218,14 +221,14 @@ fn alters_table_while_every_node_writes() -> TestResult {
         stop.store(true, Ordering::Relaxed);
         let written: Result<Vec<usize>, String> =
             writers.into_iter().map(|writer| writer.join().expect("writer thread should not panic")).collect();
-        changed?;
+        alter_result?;
         Ok::<_, Box<dyn std::error::Error>>(written?)
     })?;
     println!("rows written on each node: {written:?}");
     assert!(written.iter().all(|rows| *rows > 0), "{written:?}");
     let count = cluster.node(3).connect()?.query("SELECT count(DISTINCT id), count(*), sum(c6) / 6 FROM t")?.rows;
-    let all = Some(written.iter().sum::<usize>().to_string());
-    assert_eq!(count, [vec![all.clone(), all.clone(), all]]);
+    let total = Some(written.iter().sum::<usize>().to_string());
+    assert_eq!(count, [vec![total.clone(), total.clone(), total]]);
     Ok(())
 }
 
@@ -239,10 +242,10 @@ fn foreign_keys_hold_across_nodes() -> TestResult {
     client.query("CREATE TABLE kept (id serial PRIMARY KEY, parent int NOT NULL REFERENCES parents)")?;
     client.query("CREATE TABLE gone (id serial PRIMARY KEY, parent int REFERENCES parents ON DELETE CASCADE)")?;
     client.query("CREATE INDEX ON kept (parent); CREATE INDEX ON gone (parent)")?;
-    let done = run_concurrently(6, Duration::from_secs(4), |n, stop| {
+    let counts = run_concurrently(6, Duration::from_secs(4), |n, stop| {
         let node = 1 + n % 3;
         let (mut client, mut rng) = (cluster.node(node).connect()?, Rng::new(node as u64));
-        let mut done = [0, 0];
+        let mut counts = [0, 0];
         while !stop.load(Ordering::Relaxed) {
             let parent = rng.below(20);
             let sql = match rng.below(6) {
@@ -253,16 +256,16 @@ fn foreign_keys_hold_across_nodes() -> TestResult {
                 _ => format!("INSERT INTO gone (parent) VALUES ({parent})"),
             };
             match client.query(&sql) {
-                Ok(_) => done[0] += 1,
+                Ok(_) => counts[0] += 1,
                 // A foreign key violation, or a conflict with another transaction.
-                Err(error) if matches!(error.sqlstate(), Some("23503" | "40001" | "40P01")) => done[1] += 1,
+                Err(error) if matches!(error.sqlstate(), Some("23503" | "40001" | "40P01")) => counts[1] += 1,
                 Err(error) => return Err(error),
             }
         }
-        Ok(done)
+        Ok(counts)
     })?;
-    println!("successful and failed statements per client: {done:?}");
-    assert!(done.iter().all(|[done, _]| *done > 10) && done.iter().any(|[_, error]| *error > 0), "{done:?}");
+    println!("successful and failed statements per client: {counts:?}");
+    assert!(counts.iter().all(|[counts, _]| *counts > 10) && counts.iter().any(|[_, error]| *error > 0), "{counts:?}");
     for table in ["kept", "gone"] {
         let orphans = format!("SELECT count(*) FROM {table} WHERE parent NOT IN (SELECT id FROM parents)");
         assert_eq!(client.query(&orphans)?.scalar(), Some("0"), "{table}");
@@ -277,22 +280,22 @@ fn no_lost_updates_across_replicas() -> TestResult {
     let mut client = cluster.node(1).connect()?;
     client.query("CREATE TABLE counters (id int PRIMARY KEY, n int) WITH (replicas = 2)")?;
     client.query("INSERT INTO counters VALUES (1, 0), (2, 0)")?;
-    let done = run_concurrently(3, Duration::from_secs(3), |n, stop| {
-        let (mut client, mut done) = (cluster.node(1 + n).connect()?, 0);
+    let updates = run_concurrently(3, Duration::from_secs(3), |n, stop| {
+        let (mut client, mut updates) = (cluster.node(1 + n).connect()?, 0);
         while !stop.load(Ordering::Relaxed) {
             match client.query("UPDATE counters SET n = n + 1 WHERE n >= 0 RETURNING n") {
-                Ok(_) => done += 1,
+                Ok(_) => updates += 1,
                 Err(error) if matches!(error.sqlstate(), Some("40001" | "40P01")) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(done)
+        Ok(updates)
     })?;
-    println!("updates per client: {done:?}");
-    assert!(done.iter().all(|done| *done > 0), "{done:?}");
-    let counted = client.query("SELECT min(n) || ' ' || max(n) FROM counters")?;
-    let all: usize = done.iter().sum();
-    assert_eq!(counted.scalar(), Some(format!("{all} {all}").as_str()), "{done:?}");
+    println!("updates per client: {updates:?}");
+    assert!(updates.iter().all(|updates| *updates > 0), "{updates:?}");
+    let counters = client.query("SELECT min(n) || ' ' || max(n) FROM counters")?;
+    let total: usize = updates.iter().sum();
+    assert_eq!(counters.scalar(), Some(format!("{total} {total}").as_str()), "{updates:?}");
     Ok(())
 }
 
@@ -304,41 +307,41 @@ fn data_moves_to_added_node_and_off_removed_node() -> TestResult {
     client.query("CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL) WITH (fragments = 12)")?;
     client.query("INSERT INTO t SELECT g, 0 FROM generate_series(1, 30000) g")?;
     cluster.add()?;
-    let again = client
+    let error = client
         .query(&format!("ADD NODE '{}'", cluster.node(4).peers_address()))
         .expect_err("node should already be a member");
-    assert_eq!(again.sqlstate(), Some("42710"), "{again}");
+    assert_eq!(error.sqlstate(), Some("42710"), "{error}");
     let placement_sql = "SELECT coalesce(sum(CASE WHEN s.node = 4 THEN 1 ELSE 0 END), 0), count(*)
                    FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site WHERE r.table_name = 't'";
     let stop = AtomicBool::new(false);
     let updates = std::thread::scope(|scope| {
         let write = |id: usize| {
-            let (mut client, mut done) = (cluster.node(id).connect().map_err(|e| e.to_string())?, 0);
+            let (mut client, mut update_count) = (cluster.node(id).connect().map_err(|e| e.to_string())?, 0);
             while !stop.load(Ordering::Relaxed) {
-                let row = 1 + (done * 7919 + id) % 30000;
+                let row = 1 + (update_count * 7919 + id) % 30000;
                 client.query(&format!("UPDATE t SET n = n + 1 WHERE id = {row}")).map_err(|e| format!("{id}: {e}"))?;
-                done += 1;
+                update_count += 1;
             }
-            Ok::<usize, String>(done)
+            Ok::<usize, String>(update_count)
         };
         let writers: Vec<_> = (1..=3).map(|id| scope.spawn(move || write(id))).collect();
-        let moved: TestResult = (|| {
+        let move_result: TestResult = (|| {
             let mut client = cluster.node(2).connect()?;
-            let began = Instant::now();
+            let started = Instant::now();
             client.query("REBALANCE")?;
-            let there = client.query(placement_sql)?.rows;
-            println!("rebalanced after {:?}: {there:?} fragments on node 4", began.elapsed());
-            assert_eq!(there, [[Some("3".to_owned()), Some("12".to_owned())]]);
+            let placement = client.query(placement_sql)?.rows;
+            println!("rebalanced after {:?}: {placement:?} fragments on node 4", started.elapsed());
+            assert_eq!(placement, [[Some("3".to_owned()), Some("12".to_owned())]]);
             client.query("REMOVE NODE 4")?;
-            let left = client.query("SELECT node FROM atoll.nodes ORDER BY node")?.rows;
-            assert_eq!(left.len(), 3, "{left:?}");
+            let remaining = client.query("SELECT node FROM atoll.nodes ORDER BY node")?.rows;
+            assert_eq!(remaining.len(), 3, "{remaining:?}");
             Ok(())
         })();
         stop.store(true, Ordering::Relaxed);
-        let done: Result<Vec<usize>, String> =
+        let update_count: Result<Vec<usize>, String> =
             writers.into_iter().map(|writer| writer.join().expect("writer thread should not panic")).collect();
-        moved?;
-        Ok::<_, Box<dyn std::error::Error>>(done?)
+        move_result?;
+        Ok::<_, Box<dyn std::error::Error>>(update_count?)
     })?;
     println!("concurrent updates on each node: {updates:?}");
     let sum = client.query("SELECT sum(n), count(*) FROM t")?.rows;
@@ -368,7 +371,7 @@ fn minority_node_serves_data_that_only_it_stores() -> TestResult {
         Ok(error.to_string().contains("cannot change the catalog or sequences"))
     })?;
 
-    let (mut served, began) = (0, Instant::now());
+    let (mut successful_writes, started) = (0, Instant::now());
     for id in 1..=400 {
         let written = match id {
             1..=300 => client.query(&format!("UPDATE t SET n = n + 1 WHERE id = {id}")),
@@ -376,14 +379,14 @@ fn minority_node_serves_data_that_only_it_stores() -> TestResult {
         };
         match written {
             Ok(_) => {
-                served += 1;
+                successful_writes += 1;
                 assert_eq!(client.query(&format!("SELECT n FROM t WHERE id = {id}"))?.scalar(), Some("1"));
             }
             Err(error) => assert_eq!(error.sqlstate(), Some("08006"), "row {id}: {error}"),
         }
     }
-    println!("the isolated node wrote {served} of 400 rows in {:?}", began.elapsed());
-    assert!((50..300).contains(&served), "{served}");
+    println!("the isolated node wrote {successful_writes} of 400 rows in {:?}", started.elapsed());
+    assert!((50..300).contains(&successful_writes), "{successful_writes}");
     for sql in ["SELECT count(*) FROM t", "SELECT id FROM copied"] {
         let error = client.query(sql).expect_err("read should fail because other nodes may have changed the data");
         assert_eq!(error.sqlstate(), Some("08006"), "{sql}: {error}");
@@ -391,7 +394,7 @@ fn minority_node_serves_data_that_only_it_stores() -> TestResult {
 
     [2, 3].into_iter().try_for_each(|id| cluster.launch(id))?;
     cluster.eventually("the cluster recovers", |client| {
-        Ok(client.query("SELECT sum(n) FROM t")?.scalar() == Some(served.to_string().as_str()))
+        Ok(client.query("SELECT sum(n) FROM t")?.scalar() == Some(successful_writes.to_string().as_str()))
     })?;
     cluster.node(2).connect()?.query("CREATE TABLE u (id int)")?;
     assert_eq!(client.query("SELECT id FROM copied")?.scalar(), Some("1"));
@@ -431,27 +434,34 @@ fn rolling_restart_keeps_sessions_open() -> TestResult {
         let stop = AtomicBool::new(false);
         let written = std::thread::scope(|scope| {
             let write = |mut client: atoll_e2e::wire::Client| {
-                let (mut written, mut last, mut longest, mut lost) = (0, Instant::now(), Duration::ZERO, vec![]);
+                let (mut written, mut last, mut longest, mut failed_statements) =
+                    (0, Instant::now(), Duration::ZERO, vec![]);
                 while !stop.load(Ordering::Relaxed) {
                     for sql in ["UPDATE probe SET n = n + 1 WHERE id = 1", "SELECT n FROM probe"] {
                         match client.query(sql) {
                             Ok(_) => {}
-                            Err(error) if matches!(error.sqlstate(), Some("57R01" | "40003")) => lost.push(sql),
+                            Err(error) if matches!(error.sqlstate(), Some("57R01" | "40003")) => {
+                                failed_statements.push(sql)
+                            }
                             Err(error) => return Err(error.to_string()),
                         }
                     }
                     (written, longest, last) = (written + 1, longest.max(last.elapsed()), Instant::now());
                 }
-                if lost.len() > 1 { Err(format!("{lost:?}")) } else { Ok((written, longest, lost)) }
+                if failed_statements.len() > 1 {
+                    Err(format!("{failed_statements:?}"))
+                } else {
+                    Ok((written, longest, failed_statements))
+                }
             };
             let writers: Vec<_> = clients?.into_iter().map(|client| scope.spawn(move || write(client))).collect();
             std::thread::sleep(Duration::from_millis(500));
-            let restarted = cluster.stop(id).and_then(|()| cluster.upgrade(id));
+            let restart_result = cluster.stop(id).and_then(|()| cluster.upgrade(id));
             std::thread::sleep(Duration::from_secs(1));
             stop.store(true, Ordering::Relaxed);
             let written: Result<Vec<_>, String> =
                 writers.into_iter().map(|writer| writer.join().expect("writer thread should not panic")).collect();
-            restarted?;
+            restart_result?;
             Ok::<_, Box<dyn std::error::Error>>(written?)
         })?;
         println!("restarted node {id}; writes and longest pause on the other nodes: {written:?}");
@@ -482,20 +492,20 @@ fn removes_permanently_failed_node() -> TestResult {
     // New tables do not depend on the failed node.
     client.query("CREATE TABLE made_meanwhile (id int)")?;
     client.query("INSERT INTO made_meanwhile VALUES (1)")?;
-    let began = Instant::now();
+    let started = Instant::now();
     client.query("REMOVE NODE 3")?;
-    println!("removed after {:?}", began.elapsed());
-    let left = "SELECT count(*) FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site
+    println!("removed after {:?}", started.elapsed());
+    let remaining = "SELECT count(*) FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site
                 WHERE r.table_name = 'copied' AND r.state = 'serving' AND s.node <> 3";
-    assert_eq!(client.query(left)?.scalar(), Some("12"));
+    assert_eq!(client.query(remaining)?.scalar(), Some("12"));
     assert_eq!(client.query("SELECT count(*) FROM atoll.nodes")?.scalar(), Some("2"));
     assert_eq!(client.query("SELECT count(*), sum(id) FROM copied")?.rows[0][1].as_deref(), Some("500500"));
     assert_eq!(client.query("SELECT site, problem FROM atoll.in_doubt")?.rows, Vec::<Vec<_>>::new());
     // A new machine can reuse the node ID.
     cluster.restart_empty(3)?;
     client.query("REBALANCE")?;
-    let there = "SELECT count(*) > 0 FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site WHERE s.node = 3";
-    assert_eq!(client.query(there)?.scalar(), Some("t"));
+    let placement = "SELECT count(*) > 0 FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site WHERE s.node = 3";
+    assert_eq!(client.query(placement)?.scalar(), Some("t"));
     Ok(())
 }
 
@@ -508,8 +518,8 @@ fn survives_node_crashes_under_load() -> TestResult {
     create_in_cluster(&cluster, CLIENTS)?;
     create_probe_table(&cluster)?;
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, seed)).collect();
-    let (began, time, mut round) = (Instant::now(), budget("ATOLL_CLUSTER_SECONDS", 45), 0);
-    while round < 3 || began.elapsed() < time {
+    let (started, duration, mut round) = (Instant::now(), budget("ATOLL_CLUSTER_SECONDS", 45), 0);
+    while round < 3 || started.elapsed() < duration {
         round += 1;
         let coordinator = cluster.coordinator()?;
         // Kill the coordinator in every other round.
@@ -535,9 +545,9 @@ fn paused_nodes_are_fenced_when_they_resume() -> TestResult {
     create_in_cluster(&cluster, CLIENTS)?;
     create_probe_table(&cluster)?;
     let mut tellers: Vec<Teller> = (0..CLIENTS).map(|n| Teller::new(n, 7)).collect();
-    for others in [0, 1] {
+    for offset_from_coordinator in [0, 1] {
         let coordinator = cluster.coordinator()?;
-        let victim = 1 + (coordinator - 1 + others) % 3;
+        let victim = 1 + (coordinator - 1 + offset_from_coordinator) % 3;
         let gap = run_with_fault(&cluster, &mut tellers, || {
             cluster.signal(victim, "-STOP")?;
             std::thread::sleep(Duration::from_secs(3));

@@ -2,7 +2,7 @@
 
 use super::{Standalone, THREE_REPLICAS};
 
-fn carts() -> Standalone {
+fn start_with_carts_table() -> Standalone {
     let mut server = Standalone::start();
     server.run(&format!(
         "CREATE TABLE carts (id int PRIMARY KEY, n counter, tags text_set) WITH ({THREE_REPLICAS}, conflict = 'crdt')"
@@ -12,7 +12,7 @@ fn carts() -> Standalone {
 
 #[test]
 fn counter_behaves_as_bigint() {
-    let mut server = carts();
+    let mut server = start_with_carts_table();
     let reply = server
         .client
         .query("INSERT INTO carts (id) VALUES (1) RETURNING *")
@@ -43,7 +43,7 @@ fn counter_behaves_as_bigint() {
 
 #[test]
 fn set_behaves_as_sorted_array() {
-    let mut server = carts();
+    let mut server = start_with_carts_table();
     for (change, expected) in [
         ("INSERT INTO carts (id) VALUES (1)", "{}"),
         ("UPDATE carts SET tags = '{c,a,c,b}'", "{a,b,c}"),
@@ -56,12 +56,12 @@ fn set_behaves_as_sorted_array() {
     }
     assert_eq!(server.error_sqlstate("UPDATE carts SET tags = NULL"), "23502");
     assert_eq!(server.error_sqlstate("UPDATE carts SET tags = '{a,NULL}'"), "23502");
-    let large = |count: usize| {
+    let large_set_sql = |count: usize| {
         format!("UPDATE carts SET tags = ARRAY(SELECT repeat('x', 1000) || g FROM generate_series(1, {count}) g)")
     };
-    assert_eq!(server.error_sqlstate(&large(70)), "54000");
+    assert_eq!(server.error_sqlstate(&large_set_sql(70)), "54000");
     assert_eq!(server.rows("SELECT tags FROM carts"), ["{y,z}"]);
-    server.run(&large(50));
+    server.run(&large_set_sql(50));
     assert_eq!(server.rows("SELECT cardinality(tags) FROM carts"), ["50"]);
     server.await_convergence("carts");
 }

@@ -23,13 +23,13 @@ const THREE_REPLICAS: &str = "sites = 'main, node2, node3', replication = 'leade
 /// Polls until the result equals `expected`, and panics on timeout.
 #[track_caller]
 fn poll_until_eq<T: PartialEq<E> + Debug, E: Debug>(description: &str, expected: E, mut poll: impl FnMut() -> T) {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
-        let found = poll();
-        if found == expected {
+        let actual = poll();
+        if actual == expected {
             return;
         }
-        assert!(began.elapsed() < CLUSTER_TIMEOUT, "{description}: expected {expected:?}, got {found:?}");
+        assert!(started.elapsed() < CLUSTER_TIMEOUT, "{description}: expected {expected:?}, got {actual:?}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }

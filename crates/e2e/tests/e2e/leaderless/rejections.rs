@@ -7,17 +7,17 @@ use atoll_e2e::sql_helpers::expect_sql_error;
 /// Runs each statement, and returns one line for each that does not fail with SQLSTATE `expected` and with the paired
 /// keyword in the error text. A "not supported" error must also have a DETAIL or HINT.
 fn check_rejections(server: &mut Standalone, expected: &str, statements: &[(String, &str)]) -> Vec<String> {
-    let mut check = |(sql, word): &(String, &str)| {
+    let mut check = |(sql, keyword): &(String, &str)| {
         let outcome = server.client.query(sql);
-        let advice = server.client.advice().to_owned();
+        let detail_and_hint = server.client.detail_and_hint().to_owned();
         // Restore the initial state for the next statement.
         server.run("ROLLBACK");
         server.run("DROP TABLE IF EXISTS x");
         let Err(error) = outcome else { return Some(format!("{sql}: expected an error")) };
-        let error_text = format!("{error} {advice}");
+        let error_text = format!("{error} {detail_and_hint}");
         let is_expected = error.sqlstate() == Some(expected)
-            && error_text.to_lowercase().contains(word)
-            && (expected != "0A000" || !advice.is_empty());
+            && error_text.to_lowercase().contains(keyword)
+            && (expected != "0A000" || !detail_and_hint.is_empty());
         (!is_expected).then(|| format!("{sql}: {error_text}"))
     };
     statements.iter().filter_map(&mut check).collect()
@@ -37,7 +37,7 @@ fn rejects_features_that_require_replica_coordination() {
     let hashed = |columns: &str| {
         format!("CREATE TABLE x ({columns}) PARTITION BY HASH (a) WITH ({THREE_REPLICAS}, fragments = 2, replicas = 3)")
     };
-    let derived = |more: &str| format!("CREATE TABLE x (id int PRIMARY KEY) WITH (colocate_on = 'id', {more})");
+    let derived = |options: &str| format!("CREATE TABLE x (id int PRIMARY KEY) WITH (colocate_on = 'id', {options})");
     let serializable = |sql: &str| format!("BEGIN ISOLATION LEVEL SERIALIZABLE; {sql}; COMMIT");
     let statements = [
         (create("id int"), "primary key"),
@@ -100,10 +100,10 @@ fn rejects_invalid_options() {
         ("topology = 'main -> node2, node2 -> main'", "topology"),
     ];
     let create = |options: &str| format!("CREATE TABLE x (id int PRIMARY KEY) WITH ({options})");
-    let both = |(option, word)| {
-        [(create(&format!("{THREE_REPLICAS}, {option}")), word), (format!("ALTER TABLE t SET ({option})"), word)]
+    let create_and_alter = |(option, keyword)| {
+        [(create(&format!("{THREE_REPLICAS}, {option}")), keyword), (format!("ALTER TABLE t SET ({option})"), keyword)]
     };
-    let mut statements = options.map(both).concat();
+    let mut statements = options.map(create_and_alter).concat();
     statements.extend([
         (create(&format!("{THREE_REPLICAS}, conflict = 'coin'")), "coin"),
         (create("sites = 'main, node2', replication = 'all', write_quorum = 1"), "write_quorum"),
@@ -129,12 +129,13 @@ fn counter_and_set_columns_require_crdt() {
             format!("ALTER TABLE t ADD COLUMN c {kind}"),
         ] {
             let (_, message) = expect_sql_error(&mut server.client, &sql);
-            let error_text = message + server.client.advice();
+            let error_text = message + server.client.detail_and_hint();
             assert!(error_text.contains("crdt"), "{sql}: {error_text}");
         }
-        let keyed = format!("CREATE TABLE x (c {kind} PRIMARY KEY) WITH ({THREE_REPLICAS}, conflict = 'crdt')");
-        let (_, message) = expect_sql_error(&mut server.client, &keyed);
-        assert!(message.contains("key"), "{keyed}: {message}");
+        let primary_key_sql =
+            format!("CREATE TABLE x (c {kind} PRIMARY KEY) WITH ({THREE_REPLICAS}, conflict = 'crdt')");
+        let (_, message) = expect_sql_error(&mut server.client, &primary_key_sql);
+        assert!(message.contains("key"), "{primary_key_sql}: {message}");
     }
 }
 

@@ -47,7 +47,7 @@ fn transactions_are_atomic_with_other_tables() {
 
 #[test]
 fn request_takes_effect_once() {
-    const ADD: &str = "UPDATE t SET n = n + 1";
+    const INCREMENT_SQL: &str = "UPDATE t SET n = n + 1";
     let mut server = Standalone::start();
     for table in ["t", "u"] {
         let options = format!("{THREE_REPLICAS}, conflict = 'crdt', write_quorum = 3");
@@ -56,25 +56,26 @@ fn request_takes_effect_once() {
     }
     server.run("SET atoll.request_id = 'order-17'");
     // A rolled-back write does not consume the request ID. All statements of one transaction share it.
-    server.run(&format!("BEGIN; {ADD}; ROLLBACK"));
-    server.run(&format!("BEGIN; SAVEPOINT s; {ADD}; ROLLBACK TO s; {ADD}; {ADD}; COMMIT"));
-    assert_eq!(server.error_sqlstate(ADD), "23505");
+    server.run(&format!("BEGIN; {INCREMENT_SQL}; ROLLBACK"));
+    server
+        .run(&format!("BEGIN; SAVEPOINT s; {INCREMENT_SQL}; ROLLBACK TO s; {INCREMENT_SQL}; {INCREMENT_SQL}; COMMIT"));
+    assert_eq!(server.error_sqlstate(INCREMENT_SQL), "23505");
     assert_eq!(server.client.constraint(), Some("atoll_request_id"));
     assert_eq!(server.rows("SELECT n FROM t"), ["2"]);
     // Request IDs are tracked per table.
     server.run("UPDATE u SET n = n + 1");
     server.run("RESET atoll.request_id");
-    server.run(ADD);
-    server.run(ADD);
+    server.run(INCREMENT_SQL);
+    server.run(INCREMENT_SQL);
 
     server.await_convergence("t");
     server.atoll.kill();
     server.atoll.restart().expect("server should restart");
     let mut client = connect(&server.atoll);
     run(&mut client, "SET atoll.request_id = 'order-17'");
-    assert_eq!(expect_sql_error(&mut client, ADD).0, "23505");
+    assert_eq!(expect_sql_error(&mut client, INCREMENT_SQL).0, "23505");
     run(&mut client, "SET atoll.request_id = 'order-18'");
-    assert_eq!(rows(&mut client, &format!("{ADD} RETURNING n")), ["5"]);
+    assert_eq!(rows(&mut client, &format!("{INCREMENT_SQL} RETURNING n")), ["5"]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 const CASES: &[Case] = &[
     ("a member is replaced", member_replaced),
     ("a wiped member is rebuilt", member_wiped),
-    ("a member beyond max_log is rebuilt", beyond_the_log),
+    ("a member beyond max_log is rebuilt", member_behind_truncated_log),
     ("a member is modified outside Atoll", member_modified_externally),
     ("the failures option changes", failures_option_changed),
     ("the quorum is lost and regained", quorum_lost),
@@ -18,17 +18,17 @@ const CASES: &[Case] = &[
 ];
 
 #[test]
-fn at_mariadb() {
+fn member_changes_on_mariadb() {
     run_cases(&Host::mariadb(), CASES);
 }
 
 #[test]
-fn at_postgresql() {
+fn member_changes_on_postgresql() {
     run_cases(&Host::postgresql(), CASES);
 }
 
 /// Creates `t` on `g` with more rows than fit in one backfill batch.
-fn fill(fixture: &mut GroupFixture) {
+fn create_filled_table(fixture: &mut GroupFixture) {
     fixture.run("CREATE TABLE t (id int PRIMARY KEY, n int) TABLESPACE g");
     fixture.run("INSERT INTO t SELECT g, 0 FROM generate_series(1, 1200) g");
     fixture.await_convergence();
@@ -37,14 +37,14 @@ fn fill(fixture: &mut GroupFixture) {
 fn member_replaced(fixture: &mut GroupFixture) {
     fixture.ensure_sites(5);
     fixture.create_group_of_three();
-    fill(fixture);
-    let members = "SELECT member FROM atoll.group_members WHERE role IN ('leader', 'follower') ORDER BY 1";
-    fixture.under_load("g", |fixture, load| {
+    create_filled_table(fixture);
+    let members_sql = "SELECT member FROM atoll.group_members WHERE role IN ('leader', 'follower') ORDER BY 1";
+    fixture.under_load("g", |fixture, workload| {
         // Replace a follower, then the leader.
-        for new in [["m1", "m2", "m4"], ["m2", "m4", "m5"]] {
-            fixture.run(&format!("ALTER SITE g OPTIONS (SET members '{}')", new.join(", ")));
-            poll_until_eq(new, || fixture.rows(members));
-            load.wait_for_progress();
+        for new_members in [["m1", "m2", "m4"], ["m2", "m4", "m5"]] {
+            fixture.run(&format!("ALTER SITE g OPTIONS (SET members '{}')", new_members.join(", ")));
+            poll_until_eq(new_members, || fixture.rows(members_sql));
+            workload.wait_for_progress();
         }
     });
     for n in [1, 3] {
@@ -59,12 +59,12 @@ fn member_replaced(fixture: &mut GroupFixture) {
 
 fn member_wiped(fixture: &mut GroupFixture) {
     fixture.create_group_of_three();
-    fill(fixture);
+    create_filled_table(fixture);
     fixture.run("CREATE UNIQUE INDEX ON t (n, id)");
-    fixture.under_load("g", |fixture, load| {
+    fixture.under_load("g", |fixture, workload| {
         fixture.take_down(3);
         fixture.host.wipe(&fixture.members[2]);
-        load.wait_for_progress();
+        workload.wait_for_progress();
         fixture.bring_up(3);
         poll_until_eq(["follower"], || fixture.rows("SELECT role FROM atoll.group_members WHERE member = 'm3'"));
     });
@@ -80,9 +80,9 @@ fn member_wiped(fixture: &mut GroupFixture) {
     assert_eq!(fixture.fragments(1).len(), 3);
 }
 
-fn beyond_the_log(fixture: &mut GroupFixture) {
+fn member_behind_truncated_log(fixture: &mut GroupFixture) {
     fixture.create_group("g", "members 'm1, m2, m3', election 'bully', max_log '1MB'");
-    fill(fixture);
+    create_filled_table(fixture);
     fixture.take_down(3);
     // Replaying the log would not restore these rows, so only a rebuild can.
     fixture.query_member(3, &format!("DELETE FROM {}", fixture.fragments(3)[0]));
@@ -112,10 +112,10 @@ fn member_modified_externally(fixture: &mut GroupFixture) {
     fixture.run("INSERT INTO users VALUES (4, 4)");
     fixture.await_convergence();
     fixture.query_member(2, "UPDATE users SET n = 0 WHERE id = 1; DELETE FROM users WHERE id = 2");
-    let found = findings(&mut fixture.client);
+    let problems = findings(&mut fixture.client);
     assert!(
-        found.len() == 1 && found[0].starts_with("users,users,g,") && found[0].contains(",member m2,"),
-        "{found:#?}"
+        problems.len() == 1 && problems[0].starts_with("users,users,g,") && problems[0].contains(",member m2,"),
+        "{problems:#?}"
     );
 
     // A change that cannot be applied triggers a rebuild of the member, which also repairs the other row.
@@ -124,9 +124,12 @@ fn member_modified_externally(fixture: &mut GroupFixture) {
     fixture.await_convergence();
 
     fixture.take_down(3);
-    let found = findings(&mut fixture.client);
-    assert!(found.iter().any(|row| row.starts_with("users,users,g,") && row.contains(",member m3,")), "{found:#?}");
-    assert!(found.iter().all(|row| row.contains("m3")), "{found:#?}");
+    let problems = findings(&mut fixture.client);
+    assert!(
+        problems.iter().any(|row| row.starts_with("users,users,g,") && row.contains(",member m3,")),
+        "{problems:#?}"
+    );
+    assert!(problems.iter().all(|row| row.contains("m3")), "{problems:#?}");
     fixture.bring_up(3);
     fixture.run("DROP TABLE users");
     fixture.await_convergence();
@@ -140,27 +143,27 @@ fn member_modified_externally(fixture: &mut GroupFixture) {
 }
 
 fn failures_option_changed(fixture: &mut GroupFixture) {
-    let quorums = "SELECT commit_quorum, seal_quorum, problem FROM atoll.groups";
+    let quorums_sql = "SELECT commit_quorum, seal_quorum, problem FROM atoll.groups";
     fixture.ensure_sites(5);
     fixture.create_group("g", "members 'm1, m2, m3, m4, m5', quorum 'cabinet', failures '1'");
-    poll_until_eq(["2,4,-"], || fixture.rows(quorums));
-    fixture.under_load("g", |fixture, load| {
+    poll_until_eq(["2,4,-"], || fixture.rows(quorums_sql));
+    fixture.under_load("g", |fixture, workload| {
         for (failures, expected) in [(2, "3,3,-"), (1, "2,4,-")] {
             fixture.run(&format!("ALTER SITE g OPTIONS (SET failures '{failures}')"));
-            poll_until_eq([expected], || fixture.rows(quorums));
-            load.wait_for_progress();
+            poll_until_eq([expected], || fixture.rows(quorums_sql));
+            workload.wait_for_progress();
         }
         // Two members are enough to commit.
         (3..=5).for_each(|n| fixture.take_down(n));
-        load.wait_for_progress();
+        workload.wait_for_progress();
         (3..=5).for_each(|n| fixture.bring_up(n));
     });
     fixture.run("ALTER SITE g OPTIONS (SET failures '2')");
-    poll_until_eq(["3,3,-"], || fixture.rows(quorums));
+    poll_until_eq(["3,3,-"], || fixture.rows(quorums_sql));
     fixture.await_convergence();
     // Now two members, including the leader, may fail at once, but not three.
     let before = fixture.rows("SELECT count(*) + 1 FROM entries");
-    (0..2).for_each(|at| fixture.members[at].forwarder.break_now());
+    (0..2).for_each(|member_index| fixture.members[member_index].forwarder.break_now());
     (1..=2).for_each(|n| fixture.take_down(n));
     fixture.run("INSERT INTO entries VALUES (-1, NULL)");
     assert_eq!(fixture.rows("SELECT count(*) FROM entries"), before);
@@ -173,17 +176,17 @@ fn quorum_lost(fixture: &mut GroupFixture) {
     fixture.run("CREATE TABLE t (id int PRIMARY KEY) TABLESPACE g");
     fixture.run("INSERT INTO t VALUES (1)");
     fixture.await_convergence();
-    let mut open = connect(&fixture.atoll);
-    run(&mut open, "BEGIN; INSERT INTO t VALUES (2)");
+    let mut open_transaction = connect(&fixture.atoll);
+    run(&mut open_transaction, "BEGIN; INSERT INTO t VALUES (2)");
     // The failures have not been detected yet, so this commit starts.
-    fixture.members[1..].iter().for_each(|member| member.forwarder.silence(true));
+    fixture.members[1..].iter().for_each(|member| member.forwarder.set_partitioned(true));
     assert_eq!(fixture.error_sqlstate("INSERT INTO t VALUES (3)"), "40003");
     for n in [2, 3] {
         fixture.take_down(n);
-        fixture.members[n - 1].forwarder.silence(false);
+        fixture.members[n - 1].forwarder.set_partitioned(false);
     }
     assert_eq!(fixture.rows("SELECT name FROM atoll.groups WHERE problem IS NOT NULL"), ["g"]);
-    assert_eq!(expect_sql_error(&mut open, "COMMIT").0, "08006");
+    assert_eq!(expect_sql_error(&mut open_transaction, "COMMIT").0, "08006");
     assert_eq!(fixture.error_sqlstate("INSERT INTO t VALUES (4)"), "08006");
     assert_eq!(fixture.rows("SELECT id FROM t"), ["1"], "the leader should serve reads without uncommitted rows");
     fixture.bring_up(2);
@@ -193,7 +196,7 @@ fn quorum_lost(fixture: &mut GroupFixture) {
 
     // After the restart, the only available member has missed these writes, so it must not serve reads.
     fixture.atoll.kill();
-    (0..2).for_each(|at| fixture.members[at].forwarder.break_now());
+    (0..2).for_each(|member_index| fixture.members[member_index].forwarder.break_now());
     fixture.bring_up(3);
     fixture.atoll.restart().expect("Atoll should restart");
     fixture.client = connect(&fixture.atoll);
@@ -207,7 +210,7 @@ fn quorum_lost(fixture: &mut GroupFixture) {
 
 fn open_transactions(fixture: &mut GroupFixture) {
     fixture.create_group_of_three();
-    fill(fixture);
+    create_filled_table(fixture);
     let [mut unaffected, mut writer, mut reader] = [(); 3].map(|()| connect(&fixture.atoll));
     run(&mut unaffected, "BEGIN; UPDATE t SET n = 1 WHERE id = 1");
     fixture.take_down(2);
@@ -218,13 +221,13 @@ fn open_transactions(fixture: &mut GroupFixture) {
     run(&mut writer, "BEGIN; UPDATE t SET n = 2 WHERE id = 2");
     run(&mut reader, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT n FROM t WHERE id = 2");
     // The old leader keeps its connections and their locks, and becomes reachable again later.
-    fixture.members[0].forwarder.silence(true);
+    fixture.members[0].forwarder.set_partitioned(true);
     assert_eq!(
         fixture.rows("UPDATE t SET n = n + 10 WHERE id = 2 RETURNING n"),
         ["10"],
         "the statement should wait for the next leader"
     );
-    fixture.members[0].forwarder.silence(false);
+    fixture.members[0].forwarder.set_partitioned(false);
     assert_eq!(expect_sql_error(&mut writer, "COMMIT").0, "40001");
     assert_eq!(expect_sql_error(&mut reader, "SELECT n FROM t WHERE id = 3").0, "40001");
     fixture.await_convergence();
@@ -233,29 +236,32 @@ fn open_transactions(fixture: &mut GroupFixture) {
 
 fn lock_lost(fixture: &mut GroupFixture) {
     fixture.create_group_of_three();
-    fill(fixture);
+    create_filled_table(fixture);
     let [mut first, mut second] = [(); 2].map(|()| connect(&fixture.atoll));
     run(&mut first, "BEGIN; UPDATE t SET n = n + 1 WHERE id = 1");
-    let holders = fixture.host.either(
+    let lock_holders_sql = fixture.host.by_engine(
         "SELECT id FROM information_schema.processlist JOIN information_schema.innodb_trx ON trx_mysql_thread_id = id \
          WHERE db = database() AND command = 'Sleep' AND trx_rows_locked > 0",
         "SELECT pid FROM pg_stat_activity \
          WHERE datname = current_database() AND state = 'idle in transaction' AND backend_xid IS NOT NULL",
     );
     // Wait for the group's own short-lived transactions to finish.
-    let mut found = vec![];
+    let mut holder_ids = vec![];
     poll_until_eq(1, || {
         // InnoDB refreshes `innodb_trx` only after it has not been read for 0.1 s.
         std::thread::sleep(Duration::from_millis(150));
-        found = fixture.query_member(1, holders);
-        found.len()
+        holder_ids = fixture.query_member(1, lock_holders_sql);
+        holder_ids.len()
     });
     std::thread::scope(|scope| {
         scope.spawn(|| run(&mut second, "UPDATE t SET n = n + 10 WHERE id = 1"));
         std::thread::sleep(Duration::from_millis(300));
         fixture.query_member(
             1,
-            &fixture.host.either(format!("KILL {}", found[0]), format!("SELECT pg_terminate_backend({})", found[0])),
+            &fixture.host.by_engine(
+                format!("KILL {}", holder_ids[0]),
+                format!("SELECT pg_terminate_backend({})", holder_ids[0]),
+            ),
         );
     });
     // The first transaction lost its lock, so its row image predates the second transaction's commit and must not be

@@ -14,7 +14,7 @@ use atoll_e2e::members::{Host, Member};
 use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
-use atoll_e2e::workload::{Inserter, Load, Worker};
+use atoll_e2e::workload::{Inserter, Worker, Workload};
 use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
@@ -22,13 +22,13 @@ use std::time::{Duration, Instant};
 /// Polls until the result equals `expected`, and panics on timeout.
 #[track_caller]
 fn poll_until_eq<T: PartialEq<E> + Debug, E: Debug>(expected: E, mut poll: impl FnMut() -> T) {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
-        let found = poll();
-        if found == expected {
+        let actual = poll();
+        if actual == expected {
             return;
         }
-        assert!(began.elapsed() < CLUSTER_TIMEOUT, "expected {expected:?}, got {found:?}");
+        assert!(started.elapsed() < CLUSTER_TIMEOUT, "expected {expected:?}, got {actual:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -47,12 +47,12 @@ fn findings(client: &mut Client) -> Vec<String> {
 /// Like `findings`, but retries until all sites are available. A member that has rejoined its group may still be
 /// considered down as a site.
 fn findings_at_all_sites(client: &mut Client) -> Vec<String> {
-    let mut found = vec![];
+    let mut problems = vec![];
     poll_until_eq(false, || {
-        found = findings(client);
-        found.iter().any(|row| row.contains(",unavailable,"))
+        problems = findings(client);
+        problems.iter().any(|row| row.contains(",unavailable,"))
     });
-    found
+    problems
 }
 
 /// A named test case.
@@ -63,13 +63,13 @@ fn run_cases(host: &Host, cases: &[Case]) {
     let name_filter = std::env::var("ATOLL_QUORUM").unwrap_or_default();
     let fails = |(name, case): &&Case| {
         println!("\n== {name}");
-        let began = Instant::now();
+        let started = Instant::now();
         let outcome = catch_unwind(AssertUnwindSafe(|| case(&mut GroupFixture::start_on(host))));
-        println!("{name}: {:.1?}", began.elapsed());
+        println!("{name}: {:.1?}", started.elapsed());
         outcome.is_err()
     };
-    let chosen = cases.iter().filter(|(name, _)| name.contains(&name_filter));
-    let failed: Vec<&str> = chosen.filter(fails).map(|(name, _)| *name).collect();
+    let selected = cases.iter().filter(|(name, _)| name.contains(&name_filter));
+    let failed: Vec<&str> = selected.filter(fails).map(|(name, _)| *name).collect();
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
@@ -93,7 +93,7 @@ impl<'a> GroupFixture<'a> {
     /// Creates sites until there are `count`.
     fn ensure_sites(&mut self, count: usize) {
         for n in self.members.len() + 1..=count {
-            let member = self.host.member();
+            let member = self.host.create_member();
             self.run(&self.host.create_site(&format!("m{n}"), &member));
             self.members.push(member);
         }
@@ -129,7 +129,7 @@ impl<'a> GroupFixture<'a> {
 
     /// Returns the names of the fragment tables on member `n`.
     fn fragments(&self, n: usize) -> Vec<String> {
-        self.host.fragments(&self.members[n - 1])
+        self.host.fragment_tables(&self.members[n - 1])
     }
 
     /// Breaks the connection to member `n` and waits until it is reported as down.
@@ -159,11 +159,13 @@ impl<'a> GroupFixture<'a> {
 
     /// Runs a scenario while clients write to `entries` and `counter`, which are created on `site`. Afterwards, checks
     /// the tables against the clients' recorded outcomes.
-    fn under_load(&mut self, site: &str, scenario: impl FnOnce(&mut Self, &Load)) {
+    fn under_load(&mut self, site: &str, scenario: impl FnOnce(&mut Self, &Workload)) {
         let (mut inserters, address) = (Inserter::create(&mut self.client, site), self.atoll.address());
         let workers = inserters.iter_mut().map(|inserter| inserter as &mut dyn Worker).collect();
         let mut violations =
-            Load::run_during(workers, &|_| Client::connect(address, "atoll", "atoll"), |load| scenario(self, load));
+            Workload::run_during(workers, &|_| Client::connect(address, "atoll", "atoll"), |workload| {
+                scenario(self, workload)
+            });
         violations.extend(Inserter::audit(&mut self.client, &inserters));
         assert_eq!(violations, NO_ROWS);
         self.await_convergence();

@@ -17,12 +17,12 @@ const CASES: &[Case] = &[
 ];
 
 #[test]
-fn at_mariadb() {
+fn rejects_invalid_groups_on_mariadb() {
     run_cases(&Host::mariadb(), CASES);
 }
 
 #[test]
-fn at_postgresql() {
+fn rejects_invalid_groups_on_postgresql() {
     run_cases(&Host::postgresql(), CASES);
 }
 
@@ -33,7 +33,7 @@ impl GroupFixture<'_> {
     fn assert_rejected(&mut self, sql: &str, expected: &str, words: &[&str]) {
         let before = self.snapshot_state();
         let (sqlstate, message) = expect_sql_error(&mut self.client, sql);
-        let error_text = format!("{sqlstate}: {message}\n{}", self.client.advice());
+        let error_text = format!("{sqlstate}: {message}\n{}", self.client.detail_and_hint());
         println!("{sql}\n{error_text}");
         assert_eq!(sqlstate, expected);
         assert!(words.iter().all(|word| error_text.contains(word)), "the error does not contain all of {words:?}");
@@ -93,8 +93,11 @@ fn down_or_duplicate_member(fixture: &mut GroupFixture) {
     fixture.assert_member_rejected("m4", "08006", &["m4"]);
     // Use a different address, so that the duplicate can only be detected in the database itself.
     let forwarder = Forwarder::to(fixture.host.address()).expect("forwarder should bind a port");
-    let again = fixture.host.create_site("again", &fixture.members[1]);
-    fixture.run(&again.replace(&fixture.members[1].forwarder.address().to_string(), &forwarder.address().to_string()));
+    let duplicate_site_sql = fixture.host.create_site("again", &fixture.members[1]);
+    fixture.run(
+        &duplicate_site_sql
+            .replace(&fixture.members[1].forwarder.address().to_string(), &forwarder.address().to_string()),
+    );
     fixture.assert_member_rejected("again", "42P07", &["again", "another member"]);
 }
 
@@ -102,7 +105,7 @@ fn adoption(fixture: &mut GroupFixture) {
     const TABLE: &str = "CREATE TABLE users (id int PRIMARY KEY, n int)";
     let adopt = format!("{TABLE} TABLESPACE g OPTIONS (table 'users')");
     let recreate = format!("DROP TABLE IF EXISTS users; {TABLE}; INSERT INTO users VALUES (1, 1), (2, 2)");
-    let trigger = fixture.host.either(
+    let trigger = fixture.host.by_engine(
         "CREATE TRIGGER stamp BEFORE INSERT ON users FOR EACH ROW SET NEW.n = 0",
         "CREATE TRIGGER stamp BEFORE UPDATE ON users FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
     );
@@ -138,16 +141,17 @@ fn adoption(fixture: &mut GroupFixture) {
 fn unsuitable_servers(fixture: &mut GroupFixture) {
     fixture.create_group_of_three();
     fixture.await_convergence();
-    let nowhere = Forwarder::to(fixture.host.address()).expect("forwarder should bind a port");
-    nowhere.break_now();
-    let port = nowhere.address().port();
+    let dead_forwarder = Forwarder::to(fixture.host.address()).expect("forwarder should bind a port");
+    dead_forwarder.break_now();
+    let port = dead_forwarder.address().port();
     match fixture.host {
         Host::MariaDb(_) => {
             fixture.ensure_sites(4);
-            let follow = format!("CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {port}; START SLAVE");
+            let start_replication_sql =
+                format!("CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {port}; START SLAVE");
             for (misconfigure, word, restore) in [
                 ("SET GLOBAL read_only = ON", "read_only", "SET GLOBAL read_only = OFF"),
-                (&follow, "STOP ", "STOP SLAVE; RESET SLAVE ALL"),
+                (&start_replication_sql, "STOP ", "STOP SLAVE; RESET SLAVE ALL"),
                 (
                     "SET GLOBAL innodb_flush_log_at_trx_commit = 2",
                     "innodb_flush_log_at_trx_commit",
@@ -161,11 +165,11 @@ fn unsuitable_servers(fixture: &mut GroupFixture) {
         }
         Host::PostgreSql(_) => {
             let no_fsync = Host::PostgreSql(PostgreSql::start());
-            fixture.run(&no_fsync.create_site("careless", &no_fsync.member()));
+            fixture.run(&no_fsync.create_site("careless", &no_fsync.create_member()));
             fixture.assert_member_rejected("careless", "55000", &["careless", "fsync"]);
 
             // Use a new database, because existing connections would keep the old setting.
-            let read_only = fixture.host.member();
+            let read_only = fixture.host.create_member();
             fixture
                 .host
                 .query_server(&format!("ALTER DATABASE {} SET default_transaction_read_only = on", read_only.database));

@@ -16,17 +16,17 @@ use tempfile::TempDir;
 const CASES: &[Case] = &[
     ("a restored member does not make the group available", restored_member),
     ("a loss is accepted", accepted_loss),
-    ("a member with commits that the group lacks stops the group", conflict),
+    ("a member with commits that the group lacks stops the group", divergent_member),
     ("only the data directory is restored", restored_directory),
     ("a member that differs is rebuilt on request", rebuilt_on_request),
 ];
 
 #[test]
-fn at_postgresql() {
+fn restores_on_postgresql() {
     run_cases(&Host::postgresql(), CASES);
 }
 
-const IDS: &str = "SELECT id FROM t ORDER BY id";
+const SELECT_IDS_SQL: &str = "SELECT id FROM t ORDER BY id";
 
 impl GroupFixture<'_> {
     /// Creates a group of three and a table `t` on it that contains the row 1.
@@ -109,7 +109,7 @@ fn restored_member(fixture: &mut GroupFixture) {
     lose_a_commit(fixture);
     fixture.bring_up(1);
     fixture.await_available();
-    assert_eq!(fixture.rows(IDS), ["1", "2"]);
+    assert_eq!(fixture.rows(SELECT_IDS_SQL), ["1", "2"]);
     fixture.await_convergence();
 }
 
@@ -122,10 +122,10 @@ fn accepted_loss(fixture: &mut GroupFixture) {
     // The member that has the discarded commit is rebuilt.
     fixture.bring_up(1);
     fixture.await_convergence();
-    assert_eq!(fixture.rows(IDS), ["1", "3"]);
+    assert_eq!(fixture.rows(SELECT_IDS_SQL), ["1", "3"]);
 }
 
-fn conflict(fixture: &mut GroupFixture) {
+fn divergent_member(fixture: &mut GroupFixture) {
     fixture.create_table_with_one_row();
     fixture.stop();
     let backup = fixture.back_up_directory();
@@ -147,7 +147,7 @@ fn conflict(fixture: &mut GroupFixture) {
     fixture.run("INSERT INTO t VALUES (3)");
     fixture.bring_up(1);
     fixture.await_problem("\"m1\" has committed transactions");
-    assert_eq!(fixture.error_sqlstate(IDS), "08006");
+    assert_eq!(fixture.error_sqlstate(SELECT_IDS_SQL), "08006");
     assert_eq!(fixture.query_member(1, &format!("SELECT count(*) FROM {}", fixture.fragments(1)[0])), ["3"]);
 
     fixture.stop();
@@ -156,7 +156,7 @@ fn conflict(fixture: &mut GroupFixture) {
     fixture.run("ACCEPT DATA LOSS FOR FRAGMENT t");
     fixture.await_available();
     fixture.await_convergence();
-    assert_eq!(fixture.rows(IDS), ["1", "3"]);
+    assert_eq!(fixture.rows(SELECT_IDS_SQL), ["1", "3"]);
 }
 
 fn restored_directory(fixture: &mut GroupFixture) {
@@ -171,7 +171,7 @@ fn restored_directory(fixture: &mut GroupFixture) {
     fixture.restore_directory(&backup);
     fixture.start();
     fixture.await_available();
-    assert_eq!(fixture.rows(IDS), ["1", "2", "3"]);
+    assert_eq!(fixture.rows(SELECT_IDS_SQL), ["1", "2", "3"]);
 
     fixture.run("ALTER TABLE t ADD n int");
     fixture.await_convergence();
@@ -184,7 +184,7 @@ fn restored_directory(fixture: &mut GroupFixture) {
     fixture.await_available();
     fixture.run("INSERT INTO t VALUES (4)");
     fixture.await_convergence();
-    assert_eq!(fixture.rows(IDS), ["1", "2", "3", "4"]);
+    assert_eq!(fixture.rows(SELECT_IDS_SQL), ["1", "2", "3", "4"]);
 }
 
 fn rebuilt_on_request(fixture: &mut GroupFixture) {
@@ -229,7 +229,8 @@ fn row_must_fit_packet_limit_of_every_member() {
 
 #[test]
 fn replaces_members_on_removed_and_drained_nodes() -> Result<(), Box<dyn std::error::Error>> {
-    let nodes = "SELECT s.node FROM atoll.group_members m JOIN atoll.sites s ON s.name = m.member ORDER BY 1";
+    let member_nodes_sql =
+        "SELECT s.node FROM atoll.group_members m JOIN atoll.sites s ON s.name = m.member ORDER BY 1";
     let mut cluster = Cluster::start(3);
     let mut client = cluster.node(1).connect()?;
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) WITH (replication = 'quorum')");
@@ -239,7 +240,7 @@ fn replaces_members_on_removed_and_drained_nodes() -> Result<(), Box<dyn std::er
 
     cluster.add()?;
     run(&mut client, "DRAIN NODE 2");
-    assert_eq!(rows(&mut client, nodes), ["1", "3", "4"]);
+    assert_eq!(rows(&mut client, member_nodes_sql), ["1", "3", "4"]);
 
     cluster.kill(3);
     cluster.eventually("the node is reported as down", |client| {
@@ -247,7 +248,7 @@ fn replaces_members_on_removed_and_drained_nodes() -> Result<(), Box<dyn std::er
     })?;
     let mut client = cluster.node(1).connect()?;
     run(&mut client, "REMOVE NODE 3");
-    assert_eq!(rows(&mut client, nodes), ["1", "2", "4"]);
+    assert_eq!(rows(&mut client, member_nodes_sql), ["1", "2", "4"]);
     assert_eq!(rows(&mut client, "SELECT count(*) FROM t"), ["100"]);
     Ok(())
 }

@@ -15,7 +15,7 @@ use atoll_e2e::rng::Rng;
 use atoll_e2e::server::{Atoll, Server as _};
 use atoll_e2e::sql_helpers::{connect, rows, run};
 use atoll_e2e::wire::{Client, Error};
-use atoll_e2e::workload::{BalanceChecker, Inserter, Load, Registers, Worker};
+use atoll_e2e::workload::{BalanceChecker, Inserter, Registers, Worker, Workload};
 use std::io;
 use std::sync::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
@@ -63,33 +63,33 @@ fn write_lock<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
 }
 
 /// One Atoll server whose members are three external database servers.
-struct Servers {
+struct ExternalServerDeployment {
     atoll: RwLock<Atoll>,
     hosts: Mutex<Vec<Host>>,
     members: Vec<Member>,
 }
 
-impl Servers {
+impl ExternalServerDeployment {
     fn start(host: fn() -> Host) -> Self {
-        let starting = [(); MEMBERS].map(|()| std::thread::spawn(host));
+        let startup_threads = [(); MEMBERS].map(|()| std::thread::spawn(host));
         let atoll = Atoll::start();
-        let hosts = Vec::from(starting.map(|thread| thread.join().expect("server should start")));
-        let members: Vec<Member> = hosts.iter().map(Host::member).collect();
+        let hosts = Vec::from(startup_threads.map(|thread| thread.join().expect("server should start")));
+        let members: Vec<Member> = hosts.iter().map(Host::create_member).collect();
         for (n, (host, member)) in (1..).zip(hosts.iter().zip(&members)) {
             run(&mut connect(&atoll), &host.create_site(&format!("m{n}"), member));
         }
-        Servers { atoll: RwLock::new(atoll), hosts: Mutex::new(hosts), members }
+        ExternalServerDeployment { atoll: RwLock::new(atoll), hosts: Mutex::new(hosts), members }
     }
 }
 
-impl Deployment for Servers {
+impl Deployment for ExternalServerDeployment {
     fn members(&self) -> [&'static str; MEMBERS] {
         ["m1", "m2", "m3"]
     }
 
     fn faults(&self) -> Vec<(Fault, Victim)> {
-        let more = [(Fault::DropConnections, Victim::Leader), (Fault::KillAtoll, Victim::Leader)];
-        [&on_leader_and_follower(&[Fault::Kill, Fault::Pause, Fault::Partition])[..], &more].concat()
+        let extra_faults = [(Fault::DropConnections, Victim::Leader), (Fault::KillAtoll, Victim::Leader)];
+        [&on_leader_and_follower(&[Fault::Kill, Fault::Pause, Fault::Partition])[..], &extra_faults].concat()
     }
 
     fn connect(&self, _: usize) -> Result<Client, Error> {
@@ -106,12 +106,12 @@ impl Deployment for Servers {
                 forwarder.break_now();
             }
             Fault::Pause => host.signal("-STOP")?,
-            Fault::Partition => forwarder.silence(true),
+            Fault::Partition => forwarder.set_partitioned(true),
             Fault::DropConnections => {
                 for _ in 0..30 {
                     // Break at the critical points, between writing a log entry and applying it.
-                    let words = *rng.pick(&["COMMIT", "PREPARE", "INSERT"]);
-                    forwarder.close_next_at(words, rng.chance(50));
+                    let pattern = *rng.pick(&["COMMIT", "PREPARE", "INSERT"]);
+                    forwarder.close_next_at(pattern, rng.chance(50));
                     if rng.chance(50) {
                         forwarder.close_random_connection(rng);
                     }
@@ -137,14 +137,14 @@ impl Deployment for Servers {
                 forwarder.redirect_to(host.address());
             }
             Fault::Pause => host.signal("-CONT")?,
-            Fault::Partition => forwarder.silence(false),
+            Fault::Partition => forwarder.set_partitioned(false),
             Fault::DropConnections | Fault::KillAtoll => {}
         }
         Ok(())
     }
 }
 
-impl Drop for Servers {
+impl Drop for ExternalServerDeployment {
     fn drop(&mut self) {
         // Resume the servers, because the children of a paused PostgreSQL would outlive it.
         for host in self.hosts.get_mut().into_iter().flatten() {
@@ -154,12 +154,12 @@ impl Drop for Servers {
 }
 
 /// Three cluster nodes whose embedded sites are the members.
-struct Nodes {
+struct ClusterDeployment {
     cluster: RwLock<Cluster>,
     can_partition: bool,
 }
 
-impl Nodes {
+impl ClusterDeployment {
     fn start() -> Self {
         let (cluster, can_partition) = match Network::new() {
             Ok(network) => (Cluster::start_in_network(MEMBERS, network), true),
@@ -169,7 +169,7 @@ impl Nodes {
             }
             Err(error) => panic!("could not create the test network: {error}"),
         };
-        Nodes { cluster: RwLock::new(cluster), can_partition }
+        ClusterDeployment { cluster: RwLock::new(cluster), can_partition }
     }
 
     /// Applies an action to every link to and from a node.
@@ -179,7 +179,7 @@ impl Nodes {
     }
 }
 
-impl Deployment for Nodes {
+impl Deployment for ClusterDeployment {
     fn members(&self) -> [&'static str; MEMBERS] {
         ["main", "node2", "node3"]
     }
@@ -216,17 +216,17 @@ impl Deployment for Nodes {
 
 #[test]
 fn group_of_mariadb_servers_survives_faults() {
-    run_rounds(&Servers::start(Host::mariadb));
+    run_rounds(&ExternalServerDeployment::start(Host::mariadb));
 }
 
 #[test]
 fn group_of_postgresql_servers_survives_faults() {
-    run_rounds(&Servers::start(Host::postgresql));
+    run_rounds(&ExternalServerDeployment::start(Host::postgresql));
 }
 
 #[test]
 fn group_of_nodes_survives_faults() {
-    run_rounds(&Nodes::start());
+    run_rounds(&ClusterDeployment::start());
 }
 
 fn env_value<T: std::str::FromStr>(name: &str) -> Option<T> {
@@ -238,7 +238,7 @@ fn run_rounds(deployment: &dyn Deployment) {
     let count = env_value("ATOLL_QUORUM_ROUNDS").unwrap_or(deployment.faults().len());
     println!("ATOLL_QUORUM_SEED={seed}");
     let mut client = deployment.connect(0).expect("should connect");
-    set_up(&mut client, deployment.members());
+    create_groups_and_tables(&mut client, deployment.members());
     let registers = Registers::create(&mut client, "s1", count);
     let register_client = |n| registers.client(n, seed);
     let mut register_clients = [
@@ -257,7 +257,7 @@ fn run_rounds(deployment: &dyn Deployment) {
     workers.extend(inserters.iter_mut().map(|worker| worker as &mut dyn Worker));
     workers.extend(tellers.iter_mut().map(|worker| worker as &mut dyn Worker));
     workers.push(&mut balance_checker);
-    let mut violations = Load::run_during(workers, &|at| deployment.connect(at), |load| {
+    let mut violations = Workload::run_during(workers, &|worker_index| deployment.connect(worker_index), |workload| {
         let (mut rng, mut remaining_faults) = (Rng::new(seed), vec![]);
         for n in 0..count {
             if remaining_faults.is_empty() {
@@ -267,7 +267,7 @@ fn run_rounds(deployment: &dyn Deployment) {
             // After each fault has run to completion once, some faults end while the group is still reacting to them.
             let is_brief = n >= deployment.faults().len() && rng.chance(30);
             run_round(deployment, fault, victim, is_brief, &mut rng).unwrap_or_else(|e| panic!("{fault:?}: {e}"));
-            load.wait_for_progress();
+            workload.wait_for_progress();
             registers.rotate_keys();
         }
     });
@@ -280,13 +280,13 @@ fn run_rounds(deployment: &dyn Deployment) {
     violations.extend(registers.audit(&mut client, &register_clients));
     violations.extend(Inserter::audit(&mut client, &inserters));
     violations.extend(bank::audit(&mut client, &tellers).expect("bank audit should run"));
-    violations.extend(balance_checker.torn_reads);
+    violations.extend(balance_checker.inconsistent_reads);
     violations.extend(findings_at_all_sites(&mut client));
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// Distributes the bank over two groups with different leaders and one ordinary site.
-fn set_up(client: &mut Client, [a, b, c]: [&str; MEMBERS]) {
+fn create_groups_and_tables(client: &mut Client, [a, b, c]: [&str; MEMBERS]) {
     run(client, &format!("CREATE SITE s1 ENGINE quorum OPTIONS (members '{a}, {b}, {c}')"));
     run(client, &format!("CREATE SITE s2 ENGINE quorum OPTIONS (members '{b}, {c}, {a}', election 'bully')"));
     run(client, "CREATE SITE s3 ENGINE embedded");
@@ -302,9 +302,9 @@ fn set_up(client: &mut Client, [a, b, c]: [&str; MEMBERS]) {
 
 /// Runs `sql` through `member` and returns its rows, or the error message as the only row.
 fn rows_or_error(deployment: &dyn Deployment, member: usize, sql: &str) -> Vec<String> {
-    let shown = |row: Vec<Option<String>>| row.into_iter().flatten().collect::<Vec<_>>().join(",");
+    let format_row = |row: Vec<Option<String>>| row.into_iter().flatten().collect::<Vec<_>>().join(",");
     match deployment.connect(member).and_then(|mut client| client.query(sql)) {
-        Ok(reply) => reply.rows.into_iter().map(shown).collect(),
+        Ok(reply) => reply.rows.into_iter().map(format_row).collect(),
         Err(error) => vec![error.to_string()],
     }
 }
@@ -324,7 +324,7 @@ fn run_round(
     });
     let distance = if victim == Victim::Leader { 0 } else { 1 + rng.below(MEMBERS - 1) };
     let member = (leader.expect("polling should have found a leader") + distance) % MEMBERS;
-    let witness = (member + 1) % MEMBERS;
+    let healthy_member = (member + 1) % MEMBERS;
     println!("{fault:?} of {} ({victim:?}){}", deployment.members()[member], if is_brief { ", briefly" } else { "" });
 
     deployment.inject(fault, member, rng)?;
@@ -332,17 +332,17 @@ fn run_round(
     if !is_brief {
         for site in ["s1", "s2"] {
             poll_until_eq(NO_ROWS, || {
-                rows_or_error(deployment, witness, &format!("INSERT INTO probe_{site} VALUES (1)"))
+                rows_or_error(deployment, healthy_member, &format!("INSERT INTO probe_{site} VALUES (1)"))
             });
         }
         println!("  both groups accept writes after {:.2?}", injected_at.elapsed());
     }
     std::thread::sleep(Duration::from_millis(rng.bits() % if is_brief { 1200 } else { 400 }));
     deployment.heal(fault, member)?;
-    let healed = Instant::now();
+    let healed_at = Instant::now();
     poll_until_eq(NO_ROWS, || {
         let inactive = "SELECT role, group_name, member, problem FROM atoll.group_members WHERE role NOT IN ('leader', 'follower')";
-        let inactive = rows_or_error(deployment, witness, inactive);
+        let inactive = rows_or_error(deployment, healthy_member, inactive);
         // A rebuild would repair, and therefore hide, a log entry that was applied twice or not at all.
         assert!(
             !inactive.iter().any(|row| row.starts_with("rebuilding")),
@@ -350,6 +350,6 @@ fn run_round(
         );
         inactive
     });
-    println!("  all members rejoined after {:.2?}", healed.elapsed());
+    println!("  all members rejoined after {:.2?}", healed_at.elapsed());
     Ok(())
 }

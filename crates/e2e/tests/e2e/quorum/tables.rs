@@ -15,12 +15,12 @@ const CASES: &[Case] = &[
 ];
 
 #[test]
-fn at_mariadb() {
+fn table_operations_on_mariadb() {
     run_cases(&Host::mariadb(), CASES);
 }
 
 #[test]
-fn at_postgresql() {
+fn table_operations_on_postgresql() {
     run_cases(&Host::postgresql(), CASES);
 }
 
@@ -178,11 +178,11 @@ fn moves(fixture: &mut GroupFixture) {
     fixture.create_group("h", "members 'm4, m5, m6'");
     fixture.create_group("overlapping", "members 'm3, m4, m5'");
     fixture.run("CREATE SITE plain ENGINE embedded");
-    fixture.under_load("main", |fixture, load| {
+    fixture.under_load("main", |fixture, workload| {
         for site in ["g", "h", "plain"] {
             fixture.run(&format!("MOVE FRAGMENT entries TO {site}"));
             fixture.run(&format!("MOVE FRAGMENT counter TO {site}"));
-            load.wait_for_progress();
+            workload.wait_for_progress();
             if site == "g" {
                 assert_eq!(fixture.error_sqlstate("MOVE FRAGMENT entries TO m2"), "22023");
                 assert_eq!(fixture.error_sqlstate("MOVE FRAGMENT entries TO overlapping"), "22023");
@@ -196,11 +196,11 @@ fn moves(fixture: &mut GroupFixture) {
 }
 
 fn implicit_groups(fixture: &mut GroupFixture) {
-    let with = "replication = 'quorum', sites = 'm1, m2, m3'";
+    let options = "replication = 'quorum', sites = 'm1, m2, m3'";
     fixture.run(&format!(
-        "CREATE TABLE a (id int PRIMARY KEY) PARTITION BY HASH (id) WITH (fragments = 4, replicas = 3, {with})"
+        "CREATE TABLE a (id int PRIMARY KEY) PARTITION BY HASH (id) WITH (fragments = 4, replicas = 3, {options})"
     ));
-    fixture.run(&format!("CREATE TABLE b (id int PRIMARY KEY) WITH ({with})"));
+    fixture.run(&format!("CREATE TABLE b (id int PRIMARY KEY) WITH ({options})"));
     assert_eq!(fixture.rows("SELECT count(*) FROM atoll.groups"), ["1"]);
     fixture.run("INSERT INTO a SELECT g FROM generate_series(1, 40) g; INSERT INTO b SELECT id FROM a WHERE id <= 4");
     fixture.await_convergence();

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-const ROLES: &str = "/latest/meta-data/iam/security-credentials/";
+const CREDENTIALS_PATH: &str = "/latest/meta-data/iam/security-credentials/";
 
 /// A fault that affects the next applicable request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,10 +29,10 @@ pub enum Fault {
 }
 
 #[derive(Default)]
-pub struct State {
+pub struct MockState {
     pub objects: BTreeMap<String, Vec<u8>>,
     /// The keys of the objects that are listed with a modification time many years in the past.
-    pub old: Vec<String>,
+    pub old_keys: Vec<String>,
     /// The parts of the multipart upload in progress.
     pub parts: Vec<Vec<u8>>,
     pub fault: Option<Fault>,
@@ -45,7 +45,7 @@ pub struct State {
 /// `writer` (which cannot list) and `temporary` (with the session token `token`).
 pub struct MockS3 {
     pub address: SocketAddr,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<MockState>>,
 }
 
 impl MockS3 {
@@ -66,7 +66,7 @@ impl MockS3 {
         Ok(mock)
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, MockState> {
         lock(&self.state)
     }
 }
@@ -79,7 +79,7 @@ impl Drop for MockS3 {
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock(state: &Mutex<MockState>) -> MutexGuard<'_, MockState> {
     state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
@@ -151,7 +151,7 @@ fn error(status: u16, code: &str) -> Response {
     Response { status, ..ok(format!("<Error><Code>{code}</Code><Message>from the mock</Message></Error>")) }
 }
 
-fn serve(stream: TcpStream, state: &Mutex<State>) -> io::Result<()> {
+fn serve(stream: TcpStream, state: &Mutex<MockState>) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut reader = BufReader::new(stream);
     while let Some(request) = Request::read(&mut reader)? {
@@ -174,7 +174,7 @@ fn serve(stream: TcpStream, state: &Mutex<State>) -> io::Result<()> {
     Ok(())
 }
 
-impl State {
+impl MockState {
     fn respond(&mut self, request: &Request) -> Response {
         let method = request.method.as_str();
         if matches!(method, "PUT" | "POST") && request.header("content-length").is_empty() {
@@ -212,7 +212,7 @@ impl State {
 
     fn metadata(&mut self, request: &Request) -> Response {
         self.metadata_requests += 1;
-        match request.path.strip_prefix(ROLES) {
+        match request.path.strip_prefix(CREDENTIALS_PATH) {
             None => ok("session"),
             Some(_) if request.header("x-aws-ec2-metadata-token") != "session" => error(401, "Unauthorized"),
             Some("") => ok("role"),
@@ -226,10 +226,10 @@ impl State {
         if request.access_key() == "writer" {
             return error(403, "AccessDenied");
         }
-        let (prefix, after) = (request.parameter("prefix"), request.parameter("continuation-token"));
-        let next = self.objects.keys().find(|key| key.starts_with(prefix) && key.as_str() > after);
+        let (prefix, continuation_token) = (request.parameter("prefix"), request.parameter("continuation-token"));
+        let next = self.objects.keys().find(|key| key.starts_with(prefix) && key.as_str() > continuation_token);
         let page = next.map(|key| {
-            let year = if self.old.contains(key) { 2001 } else { 2099 };
+            let year = if self.old_keys.contains(key) { 2001 } else { 2099 };
             format!(
                 "<Contents><Key>{key}</Key><Size>0</Size><LastModified>{year}-01-01T00:00:00.000Z</LastModified>\
                  </Contents><NextContinuationToken>{key}</NextContinuationToken>"

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
-const KEYS: &str = "access_key 'key', secret_key 'secret'";
+const CREDENTIALS: &str = "access_key 'key', secret_key 'secret'";
 
 fn create_site(mock: &MockS3, path: &str, options: &str) -> String {
     format!("CREATE SITE media ENGINE s3 OPTIONS (url 'http://{}{path}', {options})", mock.address)
@@ -56,7 +56,7 @@ fn round_trip(atoll: &Atoll, length: usize) -> TestResult {
 
 #[test]
 fn uploads_have_equal_parts_and_a_content_length() -> TestResult {
-    let (mock, atoll) = start("/films", KEYS)?;
+    let (mock, atoll) = start("/films", CREDENTIALS)?;
     for length in [0, 8 << 20, (24 << 20) + 1] {
         round_trip(&atoll, length)?;
     }
@@ -66,7 +66,7 @@ fn uploads_have_equal_parts_and_a_content_length() -> TestResult {
 
 #[test]
 fn transient_failures_are_retried() -> TestResult {
-    let (mock, atoll) = start("/films", KEYS)?;
+    let (mock, atoll) = start("/films", CREDENTIALS)?;
     for (fault, length) in [
         (Fault::ErrorWithStatus200, 9 << 20),
         (Fault::Unavailable("PUT"), 1000),
@@ -88,20 +88,20 @@ fn transient_failures_are_retried() -> TestResult {
 
 #[test]
 fn stalled_download_times_out_but_slow_one_succeeds() -> TestResult {
-    let (mock, atoll) = start("/films", &format!("{KEYS}, timeout '2s'"))?;
+    let (mock, atoll) = start("/films", &format!("{CREDENTIALS}, timeout '2s'"))?;
     let bytes = content(12_000);
     let id = upload(&atoll, &bytes)?;
     mock.state().fault = Some(Fault::Trickle);
     assert_eq!(download(&atoll, &id)?.body, bytes);
     mock.state().fault = Some(Fault::Stall);
-    assert!(download(&atoll, &id)?.body.len() < bytes.len());
+    assert!(download(&atoll, &id).is_err(), "the response should be cut off");
     assert_eq!(download(&atoll, &id)?.body, bytes);
     Ok(())
 }
 
 #[test]
 fn read_returns_requested_bytes_or_error() -> TestResult {
-    let (mock, atoll) = start("/films", KEYS)?;
+    let (mock, atoll) = start("/films", CREDENTIALS)?;
     let bytes = content(1000);
     let id = upload(&atoll, &bytes)?;
     mock.state().fault = Some(Fault::IgnoreRange);
@@ -121,7 +121,7 @@ fn read_returns_requested_bytes_or_error() -> TestResult {
 
 #[test]
 fn connections_are_reused() -> TestResult {
-    let (mock, atoll) = start("/films", KEYS)?;
+    let (mock, atoll) = start("/films", CREDENTIALS)?;
     (1..=10).try_for_each(|length| round_trip(&atoll, length))?;
     let connections = mock.state().connections;
     assert!(connections < 10, "{connections} connections for 20 requests");
@@ -132,15 +132,15 @@ fn connections_are_reused() -> TestResult {
 fn create_site_checks_credentials_and_bucket() -> TestResult {
     let (mock, atoll) = (MockS3::start()?, Atoll::start());
     let mut client = connect(&atoll);
-    let both = format!("{KEYS}, metadata_endpoint 'http://{}'", mock.address);
+    let keys_and_metadata_options = format!("{CREDENTIALS}, metadata_endpoint 'http://{}'", mock.address);
     for (path, options, sqlstate) in [
         ("/films", "access_key 'wrong', secret_key 'secret'", "28P01"),
         ("/films", "access_key '', secret_key ''", "28P01"),
         ("/films", "access_key 'temporary', secret_key 'secret'", "28P01"),
-        ("/missing", KEYS, "08006"),
-        ("", KEYS, "22023"),
+        ("/missing", CREDENTIALS, "08006"),
+        ("", CREDENTIALS, "22023"),
         ("/films", "region 'us-east-1'", "22023"),
-        ("/films", both.as_str(), "22023"),
+        ("/films", keys_and_metadata_options.as_str(), "22023"),
     ] {
         assert_eq!(expect_sql_error(&mut client, &create_site(&mock, path, options)).0, sqlstate, "{path}: {options}");
     }
@@ -177,26 +177,26 @@ fn instance_credentials_come_from_the_configured_endpoint() -> TestResult {
 #[test]
 fn keys_preserve_unusual_prefixes() -> TestResult {
     for prefix in ["", "/media/", "ä b+%2F~*"] {
-        let (mock, mut atoll) = start("/films", &format!("{KEYS}, prefix '{prefix}'"))?;
+        let (mock, mut atoll) = start("/films", &format!("{CREDENTIALS}, prefix '{prefix}'"))?;
         round_trip(&atoll, 100)?;
         let name = rows(&mut connect(&atoll), "SELECT object FROM atoll.blobs").remove(0);
-        let (used, foreign) = (format!("{prefix}/{name}"), format!("{prefix}/!other//program"));
-        assert!(mock.state().objects.contains_key(&used), "{used}");
+        let (referenced_key, unrelated_key) = (format!("{prefix}/{name}"), format!("{prefix}/!other//program"));
+        assert!(mock.state().objects.contains_key(&referenced_key), "{referenced_key}");
 
         // The sweeper, which runs at startup, lists the prefix and deletes only the orphan.
         let orphan = format!("{prefix}/{}", "f".repeat(32));
         atoll.terminate()?;
-        mock.state().objects.extend([(orphan.clone(), vec![]), (foreign.clone(), vec![])]);
-        mock.state().old = vec![used.clone(), orphan.clone(), foreign.clone()];
+        mock.state().objects.extend([(orphan.clone(), vec![]), (unrelated_key.clone(), vec![])]);
+        mock.state().old_keys = vec![referenced_key.clone(), orphan.clone(), unrelated_key.clone()];
         atoll.restart()?;
-        let began = Instant::now();
+        let started = Instant::now();
         while mock.state().objects.contains_key(&orphan) {
-            assert!(began.elapsed() < Duration::from_secs(30), "{orphan} was not deleted");
+            assert!(started.elapsed() < Duration::from_secs(30), "{orphan} was not deleted");
             std::thread::sleep(Duration::from_millis(20));
         }
-        let is_announcement = |key: &String| key.starts_with(&format!("{prefix}/server-"));
-        let keys: Vec<String> = mock.state().objects.keys().filter(|key| !is_announcement(key)).cloned().collect();
-        assert_eq!(keys, [foreign, used]);
+        let is_server_marker = |key: &String| key.starts_with(&format!("{prefix}/server-"));
+        let keys: Vec<String> = mock.state().objects.keys().filter(|key| !is_server_marker(key)).cloned().collect();
+        assert_eq!(keys, [unrelated_key, referenced_key]);
     }
     Ok(())
 }

@@ -27,16 +27,16 @@ fn fragment_with_most_of_pgbench_load_is_split_automatically() -> std::io::Resul
     pgbench.args(["-n", "-c", "4", "-T", "10", "-M", "prepared", "--max-tries=10", "-f"]).arg(script.path());
     let (began, mut pgbench) = (Instant::now(), pgbench.arg(atoll.url()).stdout(Stdio::piped()).spawn()?);
     await_query_result(&mut client, "SELECT count(*) FROM atoll.fragments", &["3"]);
-    let (took, was_running) = (began.elapsed(), pgbench.try_wait()?.is_none());
-    let ended = pgbench.wait_with_output()?;
-    let report = String::from_utf8_lossy(&ended.stdout);
-    println!("split after {took:?}, while pgbench ran: {was_running}\n{report}");
-    assert!(ended.status.success() && report.contains("number of failed transactions: 0 ("), "{report}");
-    assert!(took < Duration::from_secs(30), "{took:?}");
+    let (elapsed, was_running) = (began.elapsed(), pgbench.try_wait()?.is_none());
+    let output = pgbench.wait_with_output()?;
+    let report = String::from_utf8_lossy(&output.stdout);
+    println!("split after {elapsed:?}, while pgbench ran: {was_running}\n{report}");
+    assert!(output.status.success() && report.contains("number of failed transactions: 0 ("), "{report}");
+    assert!(elapsed < Duration::from_secs(30), "{elapsed:?}");
     let sum = rows(&mut client, "SELECT sum(n) FROM t").concat();
     assert!(report.contains(&format!("actually processed: {sum}\n")), "{sum}: {report}");
-    let lower = rows(&mut client, "SELECT count(*) BETWEEN 250 AND 750 FROM hot");
-    assert_eq!(lower, ["t"], "the split point should halve the load, not the rows");
+    let is_balanced = rows(&mut client, "SELECT count(*) BETWEEN 250 AND 750 FROM hot");
+    assert_eq!(is_balanced, ["t"], "the split point should halve the load, not the rows");
     Ok(())
 }
 
@@ -48,14 +48,14 @@ fn hot_keys_require_select_privilege_and_are_not_split() -> Result<(), atoll_e2e
     for sql in ["SELECT * FROM t WHERE k = 'ann' AND n = 1", "SELECT * FROM t WHERE k = 'ann'"] {
         run(&mut client, sql);
     }
-    let used = "SELECT operations, operations_per_second > 0, hot_keys FROM atoll.fragments WHERE operations > 0";
-    assert_eq!(rows(&mut client, used), [r#"202,t,[{"key": "ann", "operations": 202}]"#]);
-    let round = rows(&mut client, "SPLIT HOT FRAGMENTS OF t").concat();
-    assert!(round.contains(",skipped,100 % of the load; most of it is on key (k)=(ann)"), "{round}");
+    let usage_sql = "SELECT operations, operations_per_second > 0, hot_keys FROM atoll.fragments WHERE operations > 0";
+    assert_eq!(rows(&mut client, usage_sql), [r#"202,t,[{"key": "ann", "operations": 202}]"#]);
+    let split_report = rows(&mut client, "SPLIT HOT FRAGMENTS OF t").concat();
+    assert!(split_report.contains(",skipped,100 % of the load; most of it is on key (k)=(ann)"), "{split_report}");
 
     run(&mut client, "CREATE USER guest");
     let mut guest = Client::connect(atoll.address(), "guest", atoll.database())?;
-    assert_eq!(rows(&mut guest, used), ["202,t,-"]);
+    assert_eq!(rows(&mut guest, usage_sql), ["202,t,-"]);
     for sql in
         ["SPLIT HOT FRAGMENTS", "SPLIT FRAGMENT t_0", "ALTER TABLE t UNSALT KEY ('a')", "RESET FRAGMENT STATISTICS"]
     {

@@ -10,7 +10,7 @@ use atoll_e2e::rng::Rng;
 use atoll_e2e::server::{Atoll, Server};
 use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
 use atoll_e2e::wire::Client;
-use atoll_e2e::workload::{Load, Worker};
+use atoll_e2e::workload::{Worker, Workload};
 use twins::{Reader, Writer, audit};
 
 const HASH_REPARTITIONS: &[&str] = &[
@@ -39,13 +39,13 @@ fn by_range(low: &str, high: &str) -> String {
 }
 
 /// Runs a scenario while clients write and compare the twin tables, then audits the tables.
-fn under_load(server: &dyn Server, scenario: impl FnOnce(&Load)) {
+fn under_load(server: &dyn Server, scenario: impl FnOnce(&Workload)) {
     let seed = Rng::fresh_seed();
     println!("seed {seed}");
     let (mut writers, mut reader) = (Writer::all(seed), Reader);
     let mut workers: Vec<&mut dyn Worker> = writers.iter_mut().map(|writer| writer as &mut dyn Worker).collect();
     workers.push(&mut reader);
-    assert_eq!(Load::run_during(workers, &|_| server.connect(), scenario), [""; 0]);
+    assert_eq!(Workload::run_during(workers, &|_| server.connect(), scenario), [""; 0]);
     audit(&mut connect(server));
 }
 
@@ -53,10 +53,10 @@ fn under_load(server: &dyn Server, scenario: impl FnOnce(&Load)) {
 fn check_repartitions(server: &dyn Server, placement: &str, colocate_on: &str, statements: &[&str]) {
     let mut client = connect(server);
     twins::create(&mut client, placement, colocate_on);
-    under_load(server, |load| {
+    under_load(server, |workload| {
         for sql in statements {
             run(&mut client, sql);
-            load.wait_for_progress();
+            workload.wait_for_progress();
         }
     });
     run(&mut client, "DROP TABLE notes, notes_twin, items, items_twin");
@@ -70,14 +70,14 @@ fn with_sites(names: &[&str]) -> (Atoll, Client) {
 }
 
 #[test]
-fn at_embedded_sites() {
+fn repartitions_on_embedded_sites() {
     let (atoll, _) = with_sites(&["a", "b", "c"]);
     check_repartitions(&atoll, &by_hash("sites = 'a, b, c', replicas = 2"), "k", HASH_REPARTITIONS);
     check_repartitions(&atoll, &by_range("a", "b"), "k", RANGE_REPARTITIONS);
 }
 
 #[test]
-fn with_rows_colocated_with_their_parents() {
+fn repartitions_with_rows_colocated_with_their_parents() {
     let (atoll, _) = with_sites(&["a", "b"]);
     check_repartitions(&atoll, &by_hash("sites = 'a, b'"), "item", HASH_REPARTITIONS);
 }
@@ -91,7 +91,7 @@ fn foreign_key_finds_rows_moved_with_their_parent() {
 }
 
 #[test]
-fn at_replica_groups() {
+fn repartitions_on_replica_groups() {
     let (atoll, _) = with_sites(&["a", "b", "c"]);
     check_repartitions(
         &atoll,
@@ -102,15 +102,16 @@ fn at_replica_groups() {
 }
 
 #[test]
-fn at_postgresql_and_mariadb_without_leftover_tables() {
+fn repartitions_on_postgresql_and_mariadb_without_leftover_tables() {
     let (atoll, mut client) = with_sites(&[]);
-    let hosts = [("p", Host::postgresql()), ("m", Host::mariadb())].map(|(name, host)| (name, host.member(), host));
+    let hosts =
+        [("p", Host::postgresql()), ("m", Host::mariadb())].map(|(name, host)| (name, host.create_member(), host));
     hosts.iter().for_each(|(name, member, host)| run(&mut client, &host.create_site(name, member)));
     check_repartitions(&atoll, &by_hash("sites = 'p, m'"), "k", &HASH_REPARTITIONS[..4]);
     check_repartitions(&atoll, &by_range("p", "m"), "item", &RANGE_REPARTITIONS[..1]);
-    let began = std::time::Instant::now();
-    while hosts.iter().any(|(_, member, host)| !host.fragments(member).is_empty()) {
-        assert!(began.elapsed().as_secs() < 60, "tables of old fragments were not dropped");
+    let started = std::time::Instant::now();
+    while hosts.iter().any(|(_, member, host)| !host.fragment_tables(member).is_empty()) {
+        assert!(started.elapsed().as_secs() < 60, "tables of old fragments were not dropped");
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
 }
@@ -123,9 +124,9 @@ const FRAGMENT_NAMES_SQL: &str = "SELECT name FROM atoll.fragments WHERE table_n
 fn with_blocked_split(mut splitter: Client, mut blocker: Client, scenario: impl FnOnce(&mut Client)) -> Option<String> {
     // Inserting a child row locks the parent row without locking the parent table.
     run(&mut blocker, "CREATE TABLE IF NOT EXISTS pins (item int REFERENCES items)");
-    let pinned = "SELECT min(id) FROM items WHERE atoll.locate('items', id::text) = 'items_0'";
-    let pinned = rows(&mut blocker, pinned).concat();
-    run(&mut blocker, &format!("BEGIN; INSERT INTO pins VALUES ({pinned})"));
+    let locked_id = "SELECT min(id) FROM items WHERE atoll.locate('items', id::text) = 'items_0'";
+    let locked_id = rows(&mut blocker, locked_id).concat();
+    run(&mut blocker, &format!("BEGIN; INSERT INTO pins VALUES ({locked_id})"));
     std::thread::scope(|scope| {
         let split = scope.spawn(move || splitter.query("SPLIT FRAGMENT items_0"));
         await_query_result(&mut blocker, IN_PROGRESS_SQL, &["splitting"]);
@@ -169,17 +170,17 @@ fn split_does_not_block_writers_yields_to_ddl_and_survives_crash() {
 fn old_snapshot_cannot_read_split_fragment() {
     let (atoll, mut client) = with_sites(&[]);
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY) WITH (fragments = 1); INSERT INTO t VALUES (1)");
-    let mut old = connect(&atoll);
-    run(&mut old, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1");
+    let mut old_snapshot_client = connect(&atoll);
+    run(&mut old_snapshot_client, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1");
     run(&mut client, "SPLIT FRAGMENT t");
     run(&mut client, "DELETE FROM t");
-    assert_eq!(expect_sql_error(&mut old, "SELECT * FROM t").0, "40001");
+    assert_eq!(expect_sql_error(&mut old_snapshot_client, "SELECT * FROM t").0, "40001");
 }
 
 #[test]
 fn externally_modified_target_fragment_fails_the_split() {
     let ((atoll, mut client), host) = (with_sites(&[]), Host::postgresql());
-    let member = host.member();
+    let member = host.create_member();
     run(&mut client, &host.create_site("p", &member));
     twins::create(&mut client, &by_hash("sites = 'p'"), "k");
     let sqlstate = with_blocked_split(connect(&atoll), connect(&atoll), |_| {
@@ -195,21 +196,21 @@ fn externally_modified_target_fragment_fails_the_split() {
 #[test]
 fn split_is_aborted_when_only_its_target_site_is_down() -> std::io::Result<()> {
     let ((atoll, mut client), mut host) = (with_sites(&["a"]), Host::postgresql());
-    let member = host.member();
+    let member = host.create_member();
     run(&mut client, &host.create_site("p", &member));
     twins::create(&mut client, &by_hash("sites = 'a, p'"), "k");
     let key_at_a =
         rows(&mut client, "SELECT min(k) FROM items WHERE atoll.locate('items', id::text) = 'items_0'").concat();
-    let mut killed = Ok(());
-    let sqlstate = with_blocked_split(connect(&atoll), connect(&atoll), |_| killed = host.kill());
+    let mut kill_result = Ok(());
+    let sqlstate = with_blocked_split(connect(&atoll), connect(&atoll), |_| kill_result = host.kill());
     assert_eq!(sqlstate.as_deref(), Some("08006"));
     assert_eq!(rows(&mut client, "SELECT state FROM atoll.moves"), ["failed"]);
     run(&mut client, &format!("UPDATE items SET n = 1 WHERE k = {key_at_a}"));
-    killed
+    kill_result
 }
 
 #[test]
-fn over_three_nodes_with_coordinator_killed() -> std::io::Result<()> {
+fn split_survives_coordinator_crash_on_three_nodes() -> std::io::Result<()> {
     let mut cluster = Cluster::start(3);
     let coordinator = cluster.coordinator()?;
     let other = coordinator % 3 + 1;
@@ -229,7 +230,7 @@ fn over_three_nodes_with_coordinator_killed() -> std::io::Result<()> {
     for id in 1..=3 {
         run(&mut connect(cluster.node(id)), "SELECT * FROM items WHERE k = 1000 AND id = 1");
     }
-    let counted = "SELECT sum(operations) FROM atoll.fragments WHERE table_name = 'items'";
-    assert_eq!(rows(&mut client, counted), ["3"]);
+    let operations_sql = "SELECT sum(operations) FROM atoll.fragments WHERE table_name = 'items'";
+    assert_eq!(rows(&mut client, operations_sql), ["3"]);
     Ok(())
 }

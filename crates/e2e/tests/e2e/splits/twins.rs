@@ -9,55 +9,59 @@ use atoll_e2e::wire::{Client, Error};
 use atoll_e2e::workload::Worker;
 
 /// The number of distinct fragmentation key values.
-const KEYS: i64 = 40;
+const KEY_COUNT: i64 = 40;
 
 /// The initial number of rows per client.
-const ROWS: i64 = 150;
+const ROWS_PER_CLIENT: i64 = 150;
 
 pub const CLIENTS: i64 = 3;
 
 /// Returns two versions of `sql`. In the first, `$` is removed, which names the table. In the second, `$` becomes
 /// `_twin`, which names its twin.
-fn both(sql: &str) -> [String; 2] {
+fn table_and_twin_sql(sql: &str) -> [String; 2] {
     [sql.replace('$', ""), sql.replace('$', "_twin")]
 }
 
 /// Creates `items`, fragmented by `k` as `placement` specifies, and `notes`, colocated with it on the given column.
 /// Also creates their twins.
 pub fn create(client: &mut Client, placement: &str, colocate_on: &str) {
-    let [items, twin] =
-        both("CREATE TABLE items$ (id int PRIMARY KEY, k int NOT NULL, code int UNIQUE, n int, UNIQUE (k, id))");
+    let [items, twin] = table_and_twin_sql(
+        "CREATE TABLE items$ (id int PRIMARY KEY, k int NOT NULL, code int UNIQUE, n int, UNIQUE (k, id))",
+    );
     format!("{items} {placement}").split(';').for_each(|sql| run(client, sql));
     run(client, &format!("{twin} WITH (fragments = 1)"));
-    let [notes, twin] = both(
+    let [notes, twin] = table_and_twin_sql(
         "CREATE TABLE notes$ (note int PRIMARY KEY, k int, item int, \
          FOREIGN KEY (k, item) REFERENCES items$ (k, id) ON DELETE CASCADE ON UPDATE CASCADE)",
     );
     run(client, &format!("{notes} WITH (colocate_with = 'items', colocate_on = '{colocate_on}')"));
     run(client, &format!("{twin} WITH (fragments = 1)"));
-    let last = CLIENTS * ROWS - 1;
+    let last = CLIENTS * ROWS_PER_CLIENT - 1;
     let fill = [
-        format!("INSERT INTO items$ SELECT g, g % {KEYS}, g, 0 FROM generate_series(0, {last}) g"),
+        format!("INSERT INTO items$ SELECT g, g % {KEY_COUNT}, g, 0 FROM generate_series(0, {last}) g"),
         "INSERT INTO notes$ SELECT id, k, id FROM items$ WHERE id % 3 = 0".to_owned(),
     ];
-    fill.iter().flat_map(|sql| both(sql)).for_each(|sql| run(client, &sql));
+    fill.iter().flat_map(|sql| table_and_twin_sql(sql)).for_each(|sql| run(client, &sql));
 }
 
 /// A client that modifies its own rows in every way that affects their placement.
 pub struct Writer {
-    first: i64,
+    first_id: i64,
     rng: Rng,
 }
 
 impl Writer {
     pub fn all(seed: u64) -> Vec<Writer> {
-        (0..CLIENTS).map(|n| Writer { first: n * ROWS, rng: Rng::new(seed.wrapping_add(n as u64)) }).collect()
+        (0..CLIENTS)
+            .map(|n| Writer { first_id: n * ROWS_PER_CLIENT, rng: Rng::new(seed.wrapping_add(n as u64)) })
+            .collect()
     }
 }
 
 impl Worker for Writer {
-    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
-        let (id, k) = (self.first + self.rng.between(0, ROWS - 1), self.rng.between(0, 5) * self.rng.between(0, 7));
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
+        let (id, k) =
+            (self.first_id + self.rng.between(0, ROWS_PER_CLIENT - 1), self.rng.between(0, 5) * self.rng.between(0, 7));
         let sql = match self.rng.below(7) {
             0 => format!("DELETE FROM items$ WHERE id = {id}"),
             1 => format!("UPDATE items$ SET k = {k} WHERE id = {id}"),
@@ -69,8 +73,8 @@ impl Worker for Writer {
             ),
         };
         client.query("BEGIN")?;
-        let [own, twin] = both(&sql);
-        assert_eq!(client.query(&own)?.tag, client.query(&twin)?.tag, "{own}");
+        let [table_sql, twin] = table_and_twin_sql(&sql);
+        assert_eq!(client.query(&table_sql)?.tag, client.query(&twin)?.tag, "{table_sql}");
         client.query(if self.rng.chance(10) { "ROLLBACK" } else { "COMMIT" }).map(drop)
     }
 }
@@ -79,9 +83,9 @@ impl Worker for Writer {
 pub struct Reader;
 
 impl Worker for Reader {
-    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
-        let [own, twin] = both("(SELECT sum(id + 1000 * k + 7 * n + code) FROM items$)");
-        assert_eq!(client.query(&format!("SELECT {own} - {twin}"))?.scalar(), Some("0"));
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
+        let [table_sql, twin] = table_and_twin_sql("(SELECT sum(id + 1000 * k + 7 * n + code) FROM items$)");
+        assert_eq!(client.query(&format!("SELECT {table_sql} - {twin}"))?.scalar(), Some("0"));
         Ok(())
     }
 }
@@ -99,9 +103,9 @@ pub fn audit(client: &mut Client) {
     ]
     .map(String::from)
     .to_vec();
-    queries.extend((0..4).map(|n| format!("SELECT * FROM items$ WHERE k = 0 AND id = {}", n * KEYS)));
-    for [own, twin] in queries.iter().map(|sql| both(sql)) {
-        assert_eq!(rows(client, &own), rows(client, &twin), "{own}");
+    queries.extend((0..4).map(|n| format!("SELECT * FROM items$ WHERE k = 0 AND id = {}", n * KEY_COUNT)));
+    for [table_sql, twin] in queries.iter().map(|sql| table_and_twin_sql(sql)) {
+        assert_eq!(rows(client, &table_sql), rows(client, &twin), "{table_sql}");
     }
     let mut findings = rows(client, "VERIFY TABLE items, notes");
     findings.retain(|row| !row.contains(",summary,"));

@@ -6,7 +6,7 @@
 #![expect(unused_qualifications, reason = "triggered by the code that utoipa derives for `Paging`")]
 
 use super::statement::Statement;
-use crate::http::built_in::{Caller, Parameters, invalid};
+use crate::http::built_in::{Caller, Parameters, invalid_parameter};
 use crate::http::json::RawParam;
 use crate::http::query::ExecutionOptions;
 use crate::http::session_context::SessionContext;
@@ -77,8 +77,8 @@ pub(super) async fn row(
 ) -> Result<Response, HttpError> {
     parameters.reject_remaining()?;
     let sql = format!("SELECT * FROM {}{}", statement.table_name(), statement.filter());
-    let terms = ExecutionOptions { returns: Some(Returns::Row), session_context, ..ExecutionOptions::default() };
-    let result = caller.execute(sql, statement.params, terms).await?;
+    let options = ExecutionOptions { returns: Some(Returns::Row), session_context, ..ExecutionOptions::default() };
+    let result = caller.execute(sql, statement.params, options).await?;
     let rows = result.data.get();
     Ok(([(header::CONTENT_TYPE, "application/json")], rows[1..rows.len() - 1].to_owned()).into_response())
 }
@@ -112,13 +112,15 @@ pub(super) async fn rows(read_request: ReadRequest<'_>) -> Result<Response, Http
 )]
 pub(super) async fn range(mut read_request: ReadRequest<'_>) -> Result<Response, HttpError> {
     let ReadRequest { statement, parameters, .. } = &mut read_request;
-    let first = parameters.all("partition_key");
-    let Some(column) = statement.key.get(first.len()).copied() else {
-        let error =
-            invalid(format!("partition_key must have fewer values than the primary key ({})", statement.key_names()));
+    let key_prefix = parameters.take_all("partition_key");
+    let Some(column) = statement.key.get(key_prefix.len()).copied() else {
+        let error = invalid_parameter(format!(
+            "partition_key must have fewer values than the primary key ({})",
+            statement.key_names()
+        ));
         return Err(error.into());
     };
-    statement.fix_key(&first)?;
+    statement.fix_key(&key_prefix)?;
     for (name, operator) in [("start_ck", ">="), ("end_ck", "<=")] {
         if let Some(value) = parameters.optional(name)? {
             statement.add_comparison(column, operator, value);
@@ -143,15 +145,15 @@ pub(super) async fn range(mut read_request: ReadRequest<'_>) -> Result<Response,
 )]
 pub(super) async fn index(mut read_request: ReadRequest<'_>) -> Result<Response, HttpError> {
     let ReadRequest { statement, parameters, .. } = &mut read_request;
-    let (table, first) = (statement.table, statement.key[0]);
+    let (table, first_key_column) = (statement.table, statement.key[0]);
     let column = statement.column(&parameters.required::<String>("field")?)?;
-    if column.id != first.id && table.indexes.iter().all(|index| index.columns.first() != Some(&column.id)) {
+    if column.id != first_key_column.id && table.indexes.iter().all(|index| index.columns.first() != Some(&column.id)) {
         let message = format!("table \"{}\" has no index whose first column is \"{}\"", table.name, column.name);
         return Err(Error::new(ErrorKind::UndefinedObject, message).hint("Use CREATE INDEX to create one.").into());
     }
     statement.add_comparison(column, "=", parameters.required("value")?);
     let page = read_request.page().await?;
-    let mut keys = page.data.iter().map(|row| field(row, first)).collect::<Result<Vec<_>>>()?;
+    let mut keys = page.data.iter().map(|row| column_json(row, first_key_column)).collect::<Result<Vec<_>>>()?;
     keys.dedup_by(|a, b| a.get() == b.get());
     Ok(Json(Page { keys: Some(keys), ..page }).into_response())
 }
@@ -159,16 +161,17 @@ pub(super) async fn index(mut read_request: ReadRequest<'_>) -> Result<Response,
 impl ReadRequest<'_> {
     async fn page(self) -> Result<Page> {
         let ReadRequest { caller, session_context, mut statement, mut parameters, uri } = self;
-        let Paging { limit, after } = Paging { limit: parameters.optional("limit")?, after: parameters.all("after") };
+        let Paging { limit, after } =
+            Paging { limit: parameters.optional("limit")?, after: parameters.take_all("after") };
         parameters.reject_remaining()?;
         let max_rows = caller.queries.limits.max_http_rows;
         let limit = limit.unwrap_or(DEFAULT_LIMIT.min(max_rows));
         if !(1..=max_rows).contains(&limit) {
-            return Err(invalid(format!("limit must be between 1 and {max_rows}")));
+            return Err(invalid_parameter(format!("limit must be between 1 and {max_rows}")));
         }
         let unfixed_columns = statement.key[statement.fixed.len()..].to_vec();
         if !after.is_empty() && after.len() != unfixed_columns.len() {
-            let error = invalid(format!(
+            let error = invalid_parameter(format!(
                 "parameter \"after\" must be specified once for each of the last {} key columns",
                 unfixed_columns.len()
             ));
@@ -192,16 +195,16 @@ impl ReadRequest<'_> {
 /// Returns the URL of the page that starts after `row`.
 fn next_page_url(uri: &Uri, row: &RawValue, unfixed_columns: &[&Column]) -> Result<String> {
     let is_after = |pair: &str| percent_decode_str(pair.split('=').next().unwrap_or_default()).eq(*b"after");
-    let kept = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty() && !is_after(pair));
-    let mut pairs: Vec<String> = kept.map(str::to_owned).collect();
+    let other_pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty() && !is_after(pair));
+    let mut pairs: Vec<String> = other_pairs.map(str::to_owned).collect();
     for column in unfixed_columns {
-        let value = RawParam::Document(field(row, column)?).value(&column.ty, &Zone::UTC)?;
+        let value = RawParam::Document(column_json(row, column)?).value(&column.ty, &Zone::UTC)?;
         pairs.push(format!("after={}", utf8_percent_encode(&text::to_text(&column.ty, &value), NON_ALPHANUMERIC)));
     }
     Ok(format!("{}?{}", uri.path(), pairs.join("&")))
 }
 
-fn field(row: &RawValue, column: &Column) -> Result<Box<RawValue>> {
+fn column_json(row: &RawValue, column: &Column) -> Result<Box<RawValue>> {
     let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(row.get()).map_err(invalid_json)?;
     fields.remove(&column.name).ok_or_else(|| Error::internal(format!("result row has no column \"{}\"", column.name)))
 }

@@ -3,7 +3,7 @@
 //! Invariant: the SQL text contains only catalog identifiers and parameter placeholders, never text from the request.
 
 use crate::http::HttpError;
-use crate::http::built_in::quoted;
+use crate::http::built_in::quote_identifier;
 use crate::http::json::RawParam;
 use atoll_model::{Column, Error, ErrorKind, Result, Table};
 use axum::http::StatusCode;
@@ -21,7 +21,7 @@ pub(super) struct Statement<'a> {
 impl<'a> Statement<'a> {
     /// Creates a statement that matches all rows of `table`.
     pub(super) fn for_table(table: &'a Table) -> Self {
-        let key = table.key_positions().into_iter().map(|at| &table.columns[at]).collect();
+        let key = table.key_positions().into_iter().map(|position| &table.columns[position]).collect();
         Statement { table, key, fixed: vec![], conditions: vec![], params: vec![] }
     }
 
@@ -36,8 +36,8 @@ impl<'a> Statement<'a> {
             let error = Error::new(ErrorKind::UndefinedObject, message).hint("Encode a slash within a value as %2F.");
             return Err(HttpError::with_status(StatusCode::NOT_FOUND, error));
         }
-        for (at, value) in values.iter().enumerate() {
-            self.add_comparison(self.key[at], "=", value.as_ref().to_owned());
+        for (position, value) in values.iter().enumerate() {
+            self.add_comparison(self.key[position], "=", value.as_ref().to_owned());
             self.fixed.push(value.as_ref().to_owned());
         }
         Ok(())
@@ -50,12 +50,13 @@ impl<'a> Statement<'a> {
     /// Adds the condition `column operator value`.
     pub(super) fn add_comparison(&mut self, column: &Column, operator: &'static str, value: String) {
         let value = self.parameter(RawParam::UrlValues(vec![value]));
-        self.conditions.push(format!("{} {operator} {value}", quoted(&column.name)));
+        self.conditions.push(format!("{} {operator} {value}", quote_identifier(&column.name)));
     }
 
     /// Restricts the statement to rows after a key. `values` holds the key columns that follow the prefix in `fixed`.
     pub(super) fn start_after(&mut self, values: Vec<String>) {
-        let names: Vec<String> = self.key[self.fixed.len()..].iter().map(|column| quoted(&column.name)).collect();
+        let names: Vec<String> =
+            self.key[self.fixed.len()..].iter().map(|column| quote_identifier(&column.name)).collect();
         let values: Vec<String> =
             values.into_iter().map(|value| self.parameter(RawParam::UrlValues(vec![value]))).collect();
         // The separate `>=` condition lets the scan start at that key.
@@ -79,8 +80,8 @@ impl<'a> Statement<'a> {
     /// # Errors
     /// 42703 if there is no such column.
     pub(super) fn column(&self, name: &str) -> Result<&'a Column> {
-        let named = |name: &str| self.table.columns.iter().find(|column| column.name == name);
-        named(name).or_else(|| named(&snake_case(name))).ok_or_else(|| {
+        let find_column = |name: &str| self.table.columns.iter().find(|column| column.name == name);
+        find_column(name).or_else(|| find_column(&snake_case(name))).ok_or_else(|| {
             let names: Vec<&str> = self.table.columns.iter().map(|column| column.name.as_str()).collect();
             Error::new(ErrorKind::UndefinedColumn, format!("table \"{}\" has no column \"{name}\"", self.table.name))
                 .hint(format!("Columns: {}.", names.join(", ")))
@@ -89,11 +90,11 @@ impl<'a> Statement<'a> {
 
     /// Returns the schema-qualified table name, so that a system table cannot shadow it.
     pub(super) fn table_name(&self) -> String {
-        format!("public.{}", quoted(&self.table.name))
+        format!("public.{}", quote_identifier(&self.table.name))
     }
 
     pub(super) fn key_names(&self) -> String {
-        self.key.iter().map(|column| quoted(&column.name)).collect::<Vec<_>>().join(", ")
+        self.key.iter().map(|column| quote_identifier(&column.name)).collect::<Vec<_>>().join(", ")
     }
 
     /// Returns the WHERE clause with a leading space, or an empty string if there are no conditions.

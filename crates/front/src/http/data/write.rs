@@ -3,7 +3,7 @@
 //! Invariant: a request with an `Idempotency-Key` is applied at most once or is rejected. The header is never ignored.
 
 use super::statement::Statement;
-use crate::http::built_in::{Caller, Parameters, invalid, quoted};
+use crate::http::built_in::{Caller, Parameters, invalid_parameter, quote_identifier};
 use crate::http::json::RawParam;
 use crate::http::query::ExecutionOptions;
 use crate::http::session_context::{Achieved, SessionContext};
@@ -56,7 +56,7 @@ pub(super) fn request_id<'a>(table: &Table, headers: &'a HeaderMap) -> Result<Op
             format!("Idempotency-Key is not supported for table \"{}\" because it is not leaderless", table.name);
         return Err(Error::unsupported(message).hint("Omit the header, or write through an endpoint."));
     }
-    idempotency::key(key).map(Some)
+    idempotency::parse_key(key).map(Some)
 }
 
 /// Inserts a row.
@@ -75,9 +75,11 @@ pub(super) fn request_id<'a>(table: &Table, headers: &'a HeaderMap) -> Result<Op
 pub(super) async fn insert(write_request: WriteRequest<'_>, request: Request) -> Result<Response, HttpError> {
     let WriteRequest { caller, session_context, mut statement, parameters } = write_request;
     parameters.reject_remaining()?;
-    let column_values = columns(&statement, vec![], body::required(request).await?)?;
-    let (names, values): (Vec<_>, Vec<_>) =
-        column_values.into_iter().map(|(column, value)| (quoted(&column.name), statement.parameter(value))).unzip();
+    let column_values = collect_column_values(&statement, vec![], body::required(request).await?)?;
+    let (names, values): (Vec<_>, Vec<_>) = column_values
+        .into_iter()
+        .map(|(column, value)| (quote_identifier(&column.name), statement.parameter(value)))
+        .unzip();
     let mut sql = match names.is_empty() {
         true => format!("INSERT INTO {} DEFAULT VALUES", statement.table_name()),
         false => {
@@ -108,15 +110,19 @@ pub(super) async fn insert(write_request: WriteRequest<'_>, request: Request) ->
 pub(super) async fn update(write_request: WriteRequest<'_>, request: Request) -> Result<Response, HttpError> {
     let WriteRequest { caller, session_context, mut statement, parameters } = write_request;
     let mut assignments = vec![];
-    for (column, value) in columns(&statement, parameters.rest(), body::optional(request).await?)? {
-        let Some(at) = statement.key.iter().position(|key| key.id == column.id) else {
-            assignments.push(format!("{} = {}", quoted(&column.name), statement.parameter(value)));
+    for (column, value) in
+        collect_column_values(&statement, parameters.into_remaining(), body::optional(request).await?)?
+    {
+        let Some(key_position) = statement.key.iter().position(|key| key.id == column.id) else {
+            assignments.push(format!("{} = {}", quote_identifier(&column.name), statement.parameter(value)));
             continue;
         };
         // Accept unchanged key columns, so that a client can send back a row that it has read.
-        let (ty, in_path) = (column.ty.of_parameter(), RawParam::UrlValues(vec![statement.fixed[at].clone()]));
+        let (ty, in_path) =
+            (column.ty.parameter_type(), RawParam::UrlValues(vec![statement.fixed[key_position].clone()]));
         if !value.value(&ty, &Zone::UTC)?.matches(&in_path.value(&ty, &Zone::UTC)?) {
-            let error = invalid(format!("value of primary key column \"{}\" does not match the path", column.name));
+            let error =
+                invalid_parameter(format!("value of primary key column \"{}\" does not match the path", column.name));
             return Err(error.hint("To change the key, delete the row and insert a new one.").into());
         }
     }
@@ -150,16 +156,16 @@ pub(super) async fn delete(write_request: WriteRequest<'_>, request: Request) ->
 }
 
 /// Collects the column values from the query string and the body. Rejects duplicate columns.
-fn columns<'a>(
+fn collect_column_values<'a>(
     statement: &Statement<'a>,
-    texts: Vec<(String, String)>,
+    query_params: Vec<(String, String)>,
     fields: Fields,
 ) -> Result<Vec<(&'a Column, RawParam)>> {
-    let texts = texts.into_iter().map(|(name, text)| (name, RawParam::UrlValues(vec![text])));
+    let query_params = query_params.into_iter().map(|(name, text)| (name, RawParam::UrlValues(vec![text])));
     let mut column_values: Vec<(&Column, RawParam)> = vec![];
-    for (name, value) in texts.chain(fields.into_iter().map(|(name, json)| (name, RawParam::Document(json)))) {
+    for (name, value) in query_params.chain(fields.into_iter().map(|(name, json)| (name, RawParam::Document(json)))) {
         let column = statement.column(&name)?;
-        if column_values.iter().any(|(known, _)| known.id == column.id) {
+        if column_values.iter().any(|(existing, _)| existing.id == column.id) {
             return Err(Error::new(
                 ErrorKind::DuplicateColumn,
                 format!("column \"{}\" specified more than once", column.name),
@@ -195,7 +201,7 @@ async fn commit(
             if error.kind() == ErrorKind::UniqueViolation && error.constraint_name() == Some(REQUEST_CONSTRAINT) =>
         {
             let written = Written { success: true, row: None, achieved: None };
-            Ok((status, [(idempotency::REPLAYED, "true")], Json(written)).into_response())
+            Ok((status, [(idempotency::REPLAYED_HEADER, "true")], Json(written)).into_response())
         }
         Err(error) => Err(error.into()),
     }

@@ -205,8 +205,8 @@ fn copy_options(sql: &str) -> CopyOptions {
 #[dyn_async]
 impl Session for FakeSession {
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
-        if let Some(at) = sql.find("SYNTAX") {
-            return Err(Error::new(ErrorKind::Syntax, "syntax error at or near \"SYNTAX\"").position(at as u32 + 1));
+        if let Some(offset) = sql.find("SYNTAX") {
+            return Err(Error::new(ErrorKind::Syntax, "syntax error at or near \"SYNTAX\"").position(offset as u32 + 1));
         }
         let statements = sql.split(';').map(str::trim).filter(|s| !s.is_empty());
         Ok(statements.map(|s| Parsed { sql: s.into(), tree: Arc::new(()) }).collect())

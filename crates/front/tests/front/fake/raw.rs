@@ -123,9 +123,9 @@ impl RawClient {
     pub async fn until_ready(&mut self) -> Vec<BackendMessage> {
         let mut messages = Vec::new();
         loop {
-            let answer = self.next().await.expect("the connection should stay open");
-            let ready = answer.tag == 'Z';
-            messages.push(answer);
+            let message = self.next().await.expect("the connection should stay open");
+            let ready = message.tag == 'Z';
+            messages.push(message);
             if ready {
                 return messages;
             }

@@ -11,7 +11,7 @@ use tokio_rustls::{TlsConnector, rustls};
 pub const CERTIFICATE: &[u8] = include_bytes!("cert.pem");
 pub const KEY: &[u8] = include_bytes!("key.pem");
 
-pub async fn encrypt(stream: TcpStream, protocol: Option<&[u8]>) -> std::io::Result<TlsStream<TcpStream>> {
+pub async fn connect_tls(stream: TcpStream, protocol: Option<&[u8]>) -> std::io::Result<TlsStream<TcpStream>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(CERTIFICATE).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());

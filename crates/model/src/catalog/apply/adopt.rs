@@ -26,13 +26,15 @@ impl Catalog {
             return Err(Error::new(ErrorKind::InvalidParameterValue, "adopting a table requires exactly one site")
                 .hint("Specify the site with TABLESPACE site OPTIONS (table 'schema.name')."));
         };
-        let Some(at) = self.sites.get(site) else { return Err(Error::internal(format!("site {site} does not exist"))) };
+        let Some(site_definition) = self.sites.get(site) else {
+            return Err(Error::internal(format!("site {site} does not exist")));
+        };
         let member = self.storage_sites(*site).first().and_then(|member| self.sites.get(member));
-        let engine = member.map_or(at.engine, |member| member.engine);
+        let engine = member.map_or(site_definition.engine, |member| member.engine);
         if engine == SiteEngine::Embedded {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
-                format!("cannot adopt a table from embedded site \"{}\"", at.name),
+                format!("cannot adopt a table from embedded site \"{}\"", site_definition.name),
             ));
         }
         if table.has_hidden_key() {
@@ -49,22 +51,22 @@ impl Catalog {
             ))
             .hint("Adopt the table first, then use ALTER TABLE … ADD FOREIGN KEY, which validates the rows."));
         }
-        let full = qualified_name(engine, name)?;
-        if let Some(other) = self.adopting_fragment(*site, &full) {
+        let full_name = qualified_name(engine, name)?;
+        if let Some(other) = self.adopting_fragment(*site, &full_name) {
             return Err(Error::new(
                 ErrorKind::DuplicateTable,
-                format!("table {full} of site \"{}\" is already adopted by \"{other}\"", at.name),
+                format!("table {full_name} of site \"{}\" is already adopted by \"{other}\"", site_definition.name),
             ));
         }
-        Ok([(*site, full)].into())
+        Ok([(*site, full_name)].into())
     }
 
     /// Returns the name of the fragment that has adopted the external table `full_name`, if any.
-    fn adopting_fragment(&self, site: SiteId, full: &str) -> Option<&str> {
+    fn adopting_fragment(&self, site: SiteId, full_name: &str) -> Option<&str> {
         let mut fragments = self.tables.values().flat_map(|t| &t.fragments);
         let storage_sites = self.storage_sites(site);
-        let is_same_table = |(at, name): (&SiteId, &String)| {
-            name == full && self.storage_sites(*at).iter().any(|s| storage_sites.contains(s))
+        let is_same_table = |(adopted_site, name): (&SiteId, &String)| {
+            name == full_name && self.storage_sites(*adopted_site).iter().any(|s| storage_sites.contains(s))
         };
         fragments.find(|f| f.adopted.iter().any(is_same_table)).map(|f| f.name.as_str())
     }
@@ -82,6 +84,6 @@ fn qualified_name(engine: SiteEngine, name: &str) -> Result<String> {
     }
     names::check(table)?;
     // In other engines, an unqualified name refers to a table in the site's own database.
-    let bare = engine == SiteEngine::Postgres && !name.contains('.');
-    Ok(if bare { format!("public.{name}") } else { name.to_owned() })
+    let needs_default_schema = engine == SiteEngine::Postgres && !name.contains('.');
+    Ok(if needs_default_schema { format!("public.{name}") } else { name.to_owned() })
 }

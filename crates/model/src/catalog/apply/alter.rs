@@ -18,7 +18,7 @@ impl Catalog {
             TableChange::DropColumn { name, cascade } => return self.alter_drop_column(table, name, *cascade),
             TableChange::RenameColumn { from, to } => self.rename_column(&mut table, from, to)?,
             TableChange::Rename(to) => self.rename_table(&mut table, to)?,
-            TableChange::SetOnReplicaDown(choice) => return self.set_on_replica_down(&stored, *choice),
+            TableChange::SetOnReplicaDown(policy) => return self.set_on_replica_down(&stored, *policy),
             TableChange::SetAutoSplit(auto) => self.set_auto_split(&mut table, *auto)?,
             TableChange::SetLeaderless(change) => super::leaderless::set_options(&mut table, change)?,
             TableChange::SetCacheTtl(seconds) => {
@@ -26,8 +26,8 @@ impl Catalog {
                 return Ok(());
             }
             TableChange::SetDefault { column, default } => {
-                let at = visible_column_position(&table, column)?;
-                let column = &mut table.columns[at];
+                let position = visible_column_position(&table, column)?;
+                let column = &mut table.columns[position];
                 if matches!(column.generated, Some(Generated::Always(_))) {
                     return Err(Error::new(
                         ErrorKind::Syntax,
@@ -38,20 +38,20 @@ impl Catalog {
                 column.default.clone_from(default);
             }
             TableChange::SetNotNull { column, not_null } => {
-                let at = visible_column_position(&table, column)?;
-                if !not_null && table.key.contains(&table.columns[at].id) {
+                let position = visible_column_position(&table, column)?;
+                if !not_null && table.key.contains(&table.columns[position].id) {
                     return Err(Error::new(
                         ErrorKind::InvalidTableDefinition,
                         format!("column \"{column}\" is in a primary key"),
                     ));
                 }
-                if !not_null && matches!(table.columns[at].generated, Some(Generated::Always(_))) {
+                if !not_null && matches!(table.columns[position].generated, Some(Generated::Always(_))) {
                     return Err(Error::new(
                         ErrorKind::Syntax,
                         format!("column \"{column}\" of relation \"{}\" is an identity column", table.name),
                     ));
                 }
-                table.columns[at].not_null = *not_null;
+                table.columns[position].not_null = *not_null;
             }
             TableChange::AddCheck { name, expression } => add_check(&mut table, name, expression)?,
             TableChange::AddForeignKey(key) => {
@@ -60,18 +60,18 @@ impl Catalog {
             }
             TableChange::DropConstraint { name } => return self.drop_constraint(table, name),
             TableChange::OwnSequence { column, sequence } => {
-                let at = visible_column_position(&table, column)?;
+                let position = visible_column_position(&table, column)?;
                 let Some(stored) = self.sequence(sequence) else { return Err(no_relation(sequence)) };
-                let owned = Sequence { owned_by: Some((table.id, table.columns[at].id)), ..(**stored).clone() };
+                let owned = Sequence { owned_by: Some((table.id, table.columns[position].id)), ..(**stored).clone() };
                 self.sequences.insert(owned.id, Arc::new(owned));
             }
             TableChange::AddIdentity { column, always, sequence } => {
-                let at = visible_column_position(&table, column)?;
+                let position = visible_column_position(&table, column)?;
                 let invalid = |reason: &str| {
                     let message = format!("column \"{column}\" of relation \"{}\" {reason}", table.name);
                     Err(Error::new(ErrorKind::NotInPrerequisiteState, message))
                 };
-                match &table.columns[at] {
+                match &table.columns[position] {
                     stored if stored.generated.is_some() => return invalid("is already an identity column"),
                     stored if stored.default.is_some() => return invalid("already has a default value"),
                     stored if !stored.not_null => {
@@ -79,8 +79,8 @@ impl Catalog {
                     }
                     _ => {}
                 }
-                let sequence = self.create_sequence(sequence, Some((table.id, table.columns[at].id)))?;
-                table.columns[at].generated =
+                let sequence = self.create_sequence(sequence, Some((table.id, table.columns[position].id)))?;
+                table.columns[position].generated =
                     Some(if *always { Generated::Always(sequence) } else { Generated::ByDefault(sequence) });
             }
         }
@@ -113,9 +113,9 @@ impl Catalog {
         for sequence in owned.cloned().collect::<Vec<_>>() {
             let old = from.columns.iter().find(|c| sequence.owned_by == Some((from.id, c.id)));
             let Some(old) = old else { continue };
-            let at = visible_column_position(&table, &old.name)?;
-            table.columns[at].generated.clone_from(&old.generated);
-            let owned = Sequence { owned_by: Some((table.id, table.columns[at].id)), ..(*sequence).clone() };
+            let position = visible_column_position(&table, &old.name)?;
+            table.columns[position].generated.clone_from(&old.generated);
+            let owned = Sequence { owned_by: Some((table.id, table.columns[position].id)), ..(*sequence).clone() };
             self.sequences.insert(owned.id, Arc::new(owned));
         }
         self.tables.insert(table.id, Arc::new(table));
@@ -138,8 +138,8 @@ impl Catalog {
     }
 
     fn alter_drop_column(&mut self, mut table: Table, name: &str, cascade: bool) -> Result<()> {
-        let at = visible_column_position(&table, name)?;
-        let id = table.columns[at].id;
+        let position = visible_column_position(&table, name)?;
+        let id = table.columns[position].id;
         self.check_not_fragmentation_key(&table, id)?;
         if table.key.contains(&id) {
             return Err(Error::unsupported(format!(
@@ -181,7 +181,7 @@ impl Catalog {
         for sequence in owned {
             self.remove_sequence_entries(&sequence);
         }
-        table.columns.remove(at);
+        table.columns.remove(position);
         self.tables.insert(table.id, Arc::new(table));
         Ok(())
     }
@@ -189,12 +189,12 @@ impl Catalog {
     /// Checks that a column is not in this table's fragmentation key and is not the parent column of a derived table.
     fn check_not_fragmentation_key(&self, table: &Table, id: ColumnId) -> Result<()> {
         let name = table.column_names(&[id]).concat();
-        let own = match &table.fragmentation {
+        let is_in_key = match &table.fragmentation {
             Fragmentation::None => false,
             Fragmentation::List(c) | Fragmentation::Derived { column: c, .. } => *c == id,
             Fragmentation::Range(cs) | Fragmentation::Hash(cs) => cs.contains(&id),
         };
-        if own {
+        if is_in_key {
             return Err(Error::new(
                 ErrorKind::InvalidTableDefinition,
                 format!(
@@ -225,13 +225,13 @@ impl Catalog {
             .filter(|v| v.depends_on.contains(&table.id) && words::may_read_column(&v.query, column))
             .cloned()
             .collect();
-        let stored = self.statements_reading(table, Some(column));
-        if !(cascade || readers.is_empty() && stored.is_empty()) {
+        let statements = self.statements_reading(table, Some(column));
+        if !(cascade || readers.is_empty() && statements.is_empty()) {
             let readers = readers.iter().map(|v| format!("view {} depends on {object}", v.name));
-            let stored = stored.iter().map(|stored| format!("{} depends on {object}", stored.name()));
-            return Err(dependent_objects_error(object, &readers.chain(stored).collect::<Vec<_>>()));
+            let statements = statements.iter().map(|statements| format!("{} depends on {object}", statements.name()));
+            return Err(dependent_objects_error(object, &readers.chain(statements).collect::<Vec<_>>()));
         }
-        stored.iter().try_for_each(|stored| self.remove_statement(stored))?;
+        statements.iter().try_for_each(|statements| self.remove_statement(statements))?;
         for view in readers {
             // An earlier cascading drop may already have removed this view.
             if self.views.contains_key(&view.id) {
@@ -243,15 +243,15 @@ impl Catalog {
 
     /// Returns the endpoints, consumers and materialized views that may read a table or one of its columns.
     fn statements_reading(&self, table: &Table, column: Option<&str>) -> Vec<StoredStatement> {
-        let mut stored = self.dependent_statements(|id| *id == table.id);
-        stored.retain(|stored| column.is_none_or(|column| words::may_read_column(stored.text(), column)));
-        stored
+        let mut statements = self.dependent_statements(|id| *id == table.id);
+        statements.retain(|statements| column.is_none_or(|column| words::may_read_column(statements.text(), column)));
+        statements
     }
 
     /// Checks that no stored statement may read the table or column that is being renamed.
-    fn check_no_statement_reads(&self, table: &Table, column: Option<&str>, what: &str) -> Result<()> {
-        let Some(stored) = self.statements_reading(table, column).pop() else { return Ok(()) };
-        let hint = match stored {
+    fn check_no_statement_reads(&self, table: &Table, column: Option<&str>, object: &str) -> Result<()> {
+        let Some(statement) = self.statements_reading(table, column).pop() else { return Ok(()) };
+        let hint = match statement {
             StoredStatement::Endpoint(_) | StoredStatement::Materialized(..) => {
                 "Drop the dependent object before the rename and recreate it afterwards."
             }
@@ -259,12 +259,12 @@ impl Catalog {
                 "Use CREATE OR REPLACE CONSUMER to change its statement. Pending events are preserved."
             }
         };
-        Err(Error::unsupported(format!("cannot rename {what} because {} may read it", stored.name())).hint(hint))
+        Err(Error::unsupported(format!("cannot rename {object} because {} may read it", statement.name())).hint(hint))
     }
 
     fn rename_column(&mut self, table: &mut Table, from: &str, to: &str) -> Result<()> {
         names::check(to)?;
-        let at = visible_column_position(table, from)?;
+        let position = visible_column_position(table, from)?;
         if table.position_of(to).is_some() {
             return Err(Error::new(
                 ErrorKind::DuplicateColumn,
@@ -281,7 +281,7 @@ impl Catalog {
             .hint("Drop the view, rename the column, and recreate the view."));
         }
         self.check_no_statement_reads(table, Some(from), &format!("column \"{from}\""))?;
-        table.columns[at].name = to.into();
+        table.columns[position].name = to.into();
         for check in &mut table.checks {
             check.expression = words::rename_column(&check.expression, from, to);
         }
@@ -315,8 +315,8 @@ impl Catalog {
         if table.indexes.iter().any(|i| i.constraint && i.name == name) {
             return self.remove_index(table, name, false);
         }
-        if let Some(at) = table.foreign_keys.iter().position(|k| k.name == name) {
-            let key = table.foreign_keys.remove(at);
+        if let Some(position) = table.foreign_keys.iter().position(|k| k.name == name) {
+            let key = table.foreign_keys.remove(position);
             let replaced = table.foreign_keys.iter().any(|k| is_derivation_key(&table, k));
             if is_derivation_key(&table, &key) && !replaced {
                 return Err(Error::new(
@@ -328,8 +328,8 @@ impl Catalog {
                 )
                 .detail("Each row is stored with the parent row that it references, so the parent row must exist."));
             }
-        } else if let Some(at) = table.checks.iter().position(|c| c.name == name) {
-            table.checks.remove(at);
+        } else if let Some(position) = table.checks.iter().position(|c| c.name == name) {
+            table.checks.remove(position);
         } else {
             return Err(Error::new(
                 ErrorKind::UndefinedObject,
@@ -342,5 +342,8 @@ impl Catalog {
 }
 
 fn visible_column_position(table: &Table, name: &str) -> Result<usize> {
-    table.position_of(name).filter(|at| !table.columns[*at].hidden).ok_or_else(|| names::no_column(table, name))
+    table
+        .position_of(name)
+        .filter(|position| !table.columns[*position].hidden)
+        .ok_or_else(|| names::no_column(table, name))
 }

@@ -36,7 +36,7 @@ impl Catalog {
             replication: new.replication.clone(),
             read_balance: new.read_balance,
             on_replica_down: new.on_replica_down,
-            splitting: Default::default(),
+            repartitioning: Default::default(),
         };
         self.names.insert(new.name.clone(), NamedObject::Table(table.id));
         for column in &new.columns {
@@ -117,7 +117,7 @@ impl Catalog {
             generated,
             hidden: false,
         });
-        new.merge.map_or(Ok(()), |merge| leaderless::merge_column(table, id, merge))
+        new.merge.map_or(Ok(()), |merge| leaderless::set_merge_function(table, id, merge))
     }
 
     /// Adds the primary key, or a hidden row ID column if the table declares none.

@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The maximum number of dependent objects listed in a DETAIL. The rest are only counted.
-const MAX_LISTED: usize = 20;
+const MAX_LISTED_DEPENDENTS: usize = 20;
 
 /// Formats the dependent objects, one per line.
 pub(super) fn format_dependents(dependents: &[String]) -> String {
-    let mut lines: Vec<String> = dependents.iter().take(MAX_LISTED).cloned().collect();
-    if dependents.len() > MAX_LISTED {
-        lines.push(format!("and {} more", dependents.len() - MAX_LISTED));
+    let mut lines: Vec<String> = dependents.iter().take(MAX_LISTED_DEPENDENTS).cloned().collect();
+    if dependents.len() > MAX_LISTED_DEPENDENTS {
+        lines.push(format!("and {} more", dependents.len() - MAX_LISTED_DEPENDENTS));
     }
     lines.join("\n")
 }
@@ -65,8 +65,8 @@ impl Catalog {
         statements.chain(views).collect()
     }
 
-    pub(super) fn remove_statement(&mut self, stored: &StoredStatement) -> Result<()> {
-        match stored {
+    pub(super) fn remove_statement(&mut self, statement: &StoredStatement) -> Result<()> {
+        match statement {
             StoredStatement::Endpoint(endpoint) => self.remove_endpoint(endpoint),
             StoredStatement::Consumer(consumer) => self.remove_consumer(consumer, true)?,
             // An earlier cascading drop may already have removed this materialized view.
@@ -78,18 +78,18 @@ impl Catalog {
 
     /// Returns the views that read a relation, directly or through other views.
     pub(super) fn dependent_views(&self, relation: RelationId) -> Vec<Arc<View>> {
-        let mut found = vec![];
+        let mut dependents = vec![];
         let mut seen = BTreeSet::from([relation]);
-        let mut from = vec![relation];
-        while let Some(relation) = from.pop() {
+        let mut pending = vec![relation];
+        while let Some(relation) = pending.pop() {
             for view in self.views.values().filter(|v| v.depends_on.contains(&relation)) {
                 if seen.insert(view.id) {
-                    from.push(view.id);
-                    found.push(view.clone());
+                    pending.push(view.id);
+                    dependents.push(view.clone());
                 }
             }
         }
-        found
+        dependents
     }
 
     /// Drops the views and stored statements that depend on a relation. Without `cascade`, fails if there are any.

@@ -14,11 +14,11 @@ use std::sync::Arc;
 #[derive(PartialEq)]
 enum RowLocation {
     /// The table's only fragment.
-    Only(RelationId),
+    SingleFragment(RelationId),
     /// The fragment to which this relation's fragmentation maps the values of these columns.
-    Rule(RelationId, Vec<ColumnId>),
+    ByColumns(RelationId, Vec<ColumnId>),
     /// The fragment of the `parent` row whose `parent_column` equals this row's `column`.
-    Row { parent: RelationId, parent_column: ColumnId, column: ColumnId },
+    WithParentRow { parent: RelationId, parent_column: ColumnId, column: ColumnId },
 }
 
 impl Catalog {
@@ -56,10 +56,11 @@ impl Catalog {
             ));
         }
         // Compared as sets: the order of a unique index's columns does not matter.
-        let wanted: BTreeSet<_> = parent_columns.iter().collect();
-        let matches = |key: &[ColumnId]| key.len() == parent_columns.len() && key.iter().all(|c| wanted.contains(c));
-        let keyed = !parent.has_hidden_key() && matches(&parent.key);
-        if !keyed && !parent.indexes.iter().any(|i| i.unique && matches(&i.columns)) {
+        let referenced: BTreeSet<_> = parent_columns.iter().collect();
+        let matches =
+            |key: &[ColumnId]| key.len() == parent_columns.len() && key.iter().all(|c| referenced.contains(c));
+        let references_primary_key = !parent.has_hidden_key() && matches(&parent.key);
+        if !references_primary_key && !parent.indexes.iter().any(|i| i.unique && matches(&i.columns)) {
             return Err(Error::new(
                 ErrorKind::InvalidForeignKey,
                 format!("there is no unique constraint matching given keys for referenced table \"{}\"", parent.name),
@@ -121,20 +122,20 @@ impl Catalog {
         let paired =
             |c: ColumnId, p: ColumnId| key.columns.iter().zip(&key.parent_columns).any(|(a, b)| (*a, *b) == (c, p));
         let (child_location, parent_location) = (self.location(child), self.location(parent));
-        if let RowLocation::Row { parent: of, parent_column, column } = child_location
-            && of == parent.id
+        if let RowLocation::WithParentRow { parent: parent_id, parent_column, column } = child_location
+            && parent_id == parent.id
             && paired(column, parent_column)
         {
             return true;
         }
-        if let RowLocation::Row { parent: of, parent_column, column } = parent_location
-            && of == child.id
+        if let RowLocation::WithParentRow { parent: parent_id, parent_column, column } = parent_location
+            && parent_id == child.id
             && paired(parent_column, column)
         {
             return true;
         }
         match (child_location, parent_location) {
-            (RowLocation::Rule(a, cs), RowLocation::Rule(b, ps)) => {
+            (RowLocation::ByColumns(a, cs), RowLocation::ByColumns(b, ps)) => {
                 // Each table distributes the rows of a salted key by its own primary key.
                 a == b
                     && !child.fragments.are_salted()
@@ -142,10 +143,10 @@ impl Catalog {
                     && cs.iter().zip(&ps).all(|(c, p)| paired(*c, *p))
             }
             (
-                RowLocation::Row { parent: a, parent_column: x, column: c },
-                RowLocation::Row { parent: b, parent_column: y, column: p },
+                RowLocation::WithParentRow { parent: a, parent_column: x, column: c },
+                RowLocation::WithParentRow { parent: b, parent_column: y, column: p },
             ) => a == b && x == y && paired(c, p),
-            (RowLocation::Only(a), RowLocation::Only(b)) => a == b,
+            (RowLocation::SingleFragment(a), RowLocation::SingleFragment(b)) => a == b,
             _ => false,
         }
     }
@@ -153,17 +154,17 @@ impl Catalog {
     /// Returns the rule that determines which fragment stores a row of `table`.
     fn location(&self, table: &Table) -> RowLocation {
         match &table.fragmentation {
-            Fragmentation::None => RowLocation::Only(table.id),
-            Fragmentation::List(c) => RowLocation::Rule(table.id, vec![*c]),
-            Fragmentation::Range(cs) | Fragmentation::Hash(cs) => RowLocation::Rule(table.id, cs.clone()),
+            Fragmentation::None => RowLocation::SingleFragment(table.id),
+            Fragmentation::List(c) => RowLocation::ByColumns(table.id, vec![*c]),
+            Fragmentation::Range(cs) | Fragmentation::Hash(cs) => RowLocation::ByColumns(table.id, cs.clone()),
             Fragmentation::Derived { parent, column, parent_column, direct: false } => {
-                RowLocation::Row { parent: *parent, parent_column: *parent_column, column: *column }
+                RowLocation::WithParentRow { parent: *parent, parent_column: *parent_column, column: *column }
             }
             // The parent's rule applies directly to this column. Follow the chain up to the table that defines the
             // rule.
             Fragmentation::Derived { parent, column, .. } => match self.tables.get(parent).map(|p| self.location(p)) {
-                Some(RowLocation::Rule(root, _)) => RowLocation::Rule(root, vec![*column]),
-                _ => RowLocation::Only(*parent),
+                Some(RowLocation::ByColumns(root, _)) => RowLocation::ByColumns(root, vec![*column]),
+                _ => RowLocation::SingleFragment(*parent),
             },
         }
     }

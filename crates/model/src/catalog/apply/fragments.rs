@@ -33,7 +33,7 @@ impl Catalog {
                 "option \"fragments\" is only valid for hash-fragmented tables",
             ));
         }
-        if new.adopted.is_some() && new.fragmentation != NewFragmentation::Copies {
+        if new.adopted.is_some() && new.fragmentation != NewFragmentation::Replicated {
             return Err(table_definition_error("only an unfragmented table can be adopted as a whole")
                 .hint("Adopt each fragment with CREATE TABLE … PARTITION OF … OPTIONS (table '…')."));
         }
@@ -51,7 +51,7 @@ impl Catalog {
                     Ok(())
                 }
             }
-            NewFragmentation::Copies => {
+            NewFragmentation::Replicated => {
                 let sites =
                     if allocation.sites.is_empty() { self.default_sites_for_unfragmented(table) } else { sites };
                 let adopted =
@@ -63,7 +63,7 @@ impl Catalog {
                     replicas: sites,
                     adopted,
                     joining: Default::default(),
-                    behind: Default::default(),
+                    stale_replicas: Default::default(),
                     lost: false,
                 };
                 table.fragments.push(fragment);
@@ -123,7 +123,7 @@ impl Catalog {
                 replicas: round_robin_sites(sites, remainder as usize, replicas),
                 adopted: Default::default(),
                 joining: Default::default(),
-                behind: Default::default(),
+                stale_replicas: Default::default(),
                 lost: false,
             });
         }
@@ -173,7 +173,7 @@ impl Catalog {
         }
         table.on_replica_down = parent.on_replica_down;
         table.fragmentation = Fragmentation::Derived { parent: parent.id, column: id, parent_column, direct };
-        if parent.fragments.iter().any(|f| !f.joining.is_empty() || !f.behind.is_empty()) {
+        if parent.fragments.iter().any(|f| !f.joining.is_empty() || !f.stale_replicas.is_empty()) {
             return Err(Error::new(
                 ErrorKind::NotInPrerequisiteState,
                 format!("table \"{}\" has replicas that are being backfilled or are stale", parent.name),
@@ -221,7 +221,7 @@ impl Catalog {
             replicas,
             adopted,
             joining: Default::default(),
-            behind: Default::default(),
+            stale_replicas: Default::default(),
             lost: false,
         };
         self.names.insert(new.name.clone(), NamedObject::Fragment(table.id));
@@ -256,10 +256,10 @@ impl Catalog {
 
     /// Drops a declared fragment (`DROP TABLE` on a partition).
     pub(super) fn drop_fragment(&mut self, name: &str) -> Result<()> {
-        let Some((table, at)) = self.fragment(name) else {
+        let Some((table, position)) = self.fragment(name) else {
             return Err(Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")));
         };
-        if table.fragments.with_buckets(at).len() > 1 {
+        if table.fragments.with_buckets(position).len() > 1 {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
                 format!("cannot drop table {name} because it covers a salted key"),
@@ -284,7 +284,7 @@ impl Catalog {
             .detail(super::dependencies::format_dependents(&dependents))
             .hint("DELETE the fragment's rows instead, or drop the dependent objects first."));
         }
-        table.fragments.remove(at);
+        table.fragments.remove(position);
         self.names.remove(name);
         self.tables.insert(table.id, Arc::new(table));
         Ok(())
@@ -293,7 +293,7 @@ impl Catalog {
 
 /// Returns the parent column that the child's `column` refers to, and whether the value alone determines the fragment.
 fn referenced_parent_column(parent: &Table, column: &str) -> Option<(ColumnId, bool)> {
-    let single = match &parent.fragmentation {
+    let fragmentation_column = match &parent.fragmentation {
         Fragmentation::List(c) | Fragmentation::Derived { column: c, direct: true, .. } => Some(*c),
         Fragmentation::Range(cs) | Fragmentation::Hash(cs) if cs.len() == 1 => cs.first().copied(),
         _ => None,
@@ -302,45 +302,52 @@ fn referenced_parent_column(parent: &Table, column: &str) -> Option<(ColumnId, b
         [key] if !parent.has_hidden_key() => Some(*key),
         _ => None,
     };
-    let named = |c: ColumnId| parent.columns.iter().any(|x| x.id == c && !x.hidden && x.name == column);
-    let whole = matches!(parent.fragmentation, Fragmentation::None);
-    match (single, key) {
+    let is_same_name = |c: ColumnId| parent.columns.iter().any(|x| x.id == c && !x.hidden && x.name == column);
+    let is_unfragmented = matches!(parent.fragmentation, Fragmentation::None);
+    match (fragmentation_column, key) {
         // With a single fragment, every value maps to that fragment.
-        (_, Some(key)) if whole => Some((key, true)),
-        (Some(single), Some(key)) if single == key => Some((single, true)),
-        (Some(single), _) if named(single) => Some((single, true)),
+        (_, Some(key)) if is_unfragmented => Some((key, true)),
+        (Some(fragmentation_column), Some(key)) if fragmentation_column == key => Some((fragmentation_column, true)),
+        (Some(fragmentation_column), _) if is_same_name(fragmentation_column) => Some((fragmentation_column, true)),
         (_, Some(key)) => Some((key, false)),
         _ => None,
     }
 }
 
-fn derived_fragment(child: &str, parent: &str, id: FragmentId, of: &Fragment, direct: bool, at: usize) -> Fragment {
-    let name = match of.name.strip_prefix(parent).and_then(|rest| rest.strip_prefix('_')) {
+fn derived_fragment(
+    child: &str,
+    parent: &str,
+    id: FragmentId,
+    parent_fragment: &Fragment,
+    direct: bool,
+    position: usize,
+) -> Fragment {
+    let name = match parent_fragment.name.strip_prefix(parent).and_then(|rest| rest.strip_prefix('_')) {
         Some(rest) => format!("{child}_{rest}"),
-        None => format!("{child}_{at}"),
+        None => format!("{child}_{position}"),
     };
-    let bounds = if direct { of.bounds.clone() } else { FragmentBounds::Derived(of.id) };
+    let bounds = if direct { parent_fragment.bounds.clone() } else { FragmentBounds::Derived(parent_fragment.id) };
     Fragment {
         id,
         name,
         bounds,
-        replicas: of.replicas.clone(),
+        replicas: parent_fragment.replicas.clone(),
         adopted: Default::default(),
         joining: Default::default(),
-        behind: Default::default(),
+        stale_replicas: Default::default(),
         lost: false,
     }
 }
 
 /// Returns the replica sites of the fragment at `position`. Fragments are assigned round-robin, and further replicas go
 /// to the following sites.
-pub(super) fn round_robin_sites(sites: &[SiteId], at: usize, replicas: u32) -> Vec<SiteId> {
-    sites.iter().cycle().skip(at % sites.len()).take(replicas as usize).copied().collect()
+pub(super) fn round_robin_sites(sites: &[SiteId], position: usize, replicas: u32) -> Vec<SiteId> {
+    sites.iter().cycle().skip(position % sites.len()).take(replicas as usize).copied().collect()
 }
 
 fn check_partition_key(table: &Table) -> Result<()> {
-    for at in table.fragmentation_positions() {
-        check_indexable(table, table.columns[at].id)?;
+    for position in table.fragmentation_positions() {
+        check_indexable(table, table.columns[position].id)?;
     }
     Ok(())
 }
@@ -361,8 +368,8 @@ fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()
         Fragmentation::Range(_) => "range",
         _ => "hash",
     };
-    let mistyped = |at: usize| {
-        let column = columns.get(at).or(columns.last());
+    let type_error = |position: usize| {
+        let column = columns.get(position).or(columns.last());
         let (name, ty) = column.map_or_else(Default::default, |c| (c.name.clone(), c.ty.to_string()));
         Error::new(
             ErrorKind::DatatypeMismatch,
@@ -387,7 +394,7 @@ fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()
             }
             limits::check("values in a list partition", values.len() - 1, limits::MAX_LIST_VALUES)?;
             if values.iter().any(|v| !columns.first().is_some_and(|c| value_has_type(&c.ty, v))) {
-                return Err(mistyped(0));
+                return Err(type_error(0));
             }
             for other in &table.fragments {
                 if let FragmentBounds::List(other_values) = &other.bounds
@@ -405,11 +412,11 @@ fn check_bounds(table: &Table, name: &str, bounds: &FragmentBounds) -> Result<()
                     )));
                 }
                 check_range_bound(bound)?;
-                for (at, value) in bound.iter().enumerate() {
+                for (position, value) in bound.iter().enumerate() {
                     if let RangeBound::Value(v) = value
-                        && !value_has_type(&columns[at].ty, v)
+                        && !value_has_type(&columns[position].ty, v)
                     {
-                        return Err(mistyped(at));
+                        return Err(type_error(position));
                     }
                 }
             }

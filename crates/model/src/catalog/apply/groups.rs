@@ -51,11 +51,11 @@ impl Catalog {
         // existing groups are all on one node.
         let is_changed = |group: &&Site| before.sites.get(&group.id).is_none_or(|old| old.options != group.options);
         self.groups().filter(is_changed).try_for_each(|group| self.check_members(group))?;
-        let stored_at: BTreeMap<SiteId, Vec<SiteId>> =
+        let group_members: BTreeMap<SiteId, Vec<SiteId>> =
             self.groups().map(|g| (g.id, self.storage_sites(g.id))).collect();
         for table in self.tables.values() {
             for fragment in &table.fragments {
-                let non_group_site = fragment.all_replicas().find(|site| !stored_at.contains_key(site));
+                let non_group_site = fragment.all_replicas().find(|site| !group_members.contains_key(site));
                 if let (Replication::Quorum, Some(site)) = (&table.replication, non_group_site) {
                     return Err(invalid(format!(
                         "table \"{}\" has replication = 'quorum', but site \"{}\" is not a replica group",
@@ -66,11 +66,11 @@ impl Catalog {
                 }
                 let mut seen = BTreeSet::new();
                 let mut stores =
-                    fragment.all_replicas().flat_map(|site| stored_at.get(&site).cloned().unwrap_or(vec![site]));
-                if let Some(twice) = stores.find(|site| !seen.insert(*site)) {
+                    fragment.all_replicas().flat_map(|site| group_members.get(&site).cloned().unwrap_or(vec![site]));
+                if let Some(duplicate) = stores.find(|site| !seen.insert(*site)) {
                     return Err(invalid(format!(
                         "site \"{}\" would store fragment \"{}\" twice",
-                        self.site_name(twice),
+                        self.site_name(duplicate),
                         fragment.name
                     ))
                     .detail("The site is a member of a replica group that has a replica of the fragment.")
@@ -107,8 +107,8 @@ impl Catalog {
 
     /// Checks that a site is not a member of any replica group, so that it can be dropped.
     pub(super) fn check_not_group_member(&self, name: &str) -> Result<()> {
-        let has = |group: &&Site| group.group().is_some_and(|options| options.members.iter().any(|m| m == name));
-        let Some(group) = self.groups().find(has) else { return Ok(()) };
+        let has_member = |group: &&Site| group.group().is_some_and(|options| options.members.iter().any(|m| m == name));
+        let Some(group) = self.groups().find(has_member) else { return Ok(()) };
         Err(Error::new(
             ErrorKind::DependentObjects,
             format!("cannot drop site \"{name}\" because it is a member of replica group \"{}\"", group.name),
@@ -126,25 +126,29 @@ struct GroupAllocator {
 
 impl GroupAllocator {
     fn allocate_table(&mut self, table: &mut NewTable) -> Result<()> {
-        let named = self.catalog.sites_named(&table.sites)?;
-        let all_sites_are_groups = !named.is_empty() && named.iter().all(|site| self.catalog.is_group(*site));
+        let specified_sites = self.catalog.sites_named(&table.sites)?;
+        let all_sites_are_groups =
+            !specified_sites.is_empty() && specified_sites.iter().all(|site| self.catalog.is_group(*site));
         let is_placed = all_sites_are_groups || matches!(table.fragmentation, NewFragmentation::Derived { .. });
-        let makes_groups = match table.replication {
+        let needs_new_groups = match table.replication {
             Replication::All | Replication::Leaderless(_) => false,
             Replication::Quorum => !is_placed,
         };
-        if !makes_groups {
+        if !needs_new_groups {
             let Some(option) = table.group.keys().next() else { return Ok(()) };
             return Err(invalid(format!(
                 "option \"{option}\" only applies when replication = 'quorum' creates new replica groups"
             ))
             .hint("Use ALTER SITE to change the options of an existing group."));
         }
-        let sites =
-            if named.is_empty() { self.catalog.one_site_per_node(self.catalog.embedded_sites()) } else { named };
+        let sites = if specified_sites.is_empty() {
+            self.catalog.one_site_per_node(self.catalog.embedded_sites())
+        } else {
+            specified_sites
+        };
         let sites = self.catalog.resolve_allocation(&Allocation { sites, replicas: 1 })?;
         let replicas = match (&table.fragmentation, table.replicas) {
-            (NewFragmentation::Copies, _) => sites.len() as u32,
+            (NewFragmentation::Replicated, _) => sites.len() as u32,
             (_, 1) => DEFAULT_QUORUM_REPLICAS,
             (_, replicas) => replicas,
         };
@@ -160,8 +164,8 @@ impl GroupAllocator {
             ));
         }
         let mut groups = vec![];
-        for at in 0..sites.len() {
-            let group = self.find_or_create(&round_robin_sites(&sites, at, replicas), &table.group)?;
+        for position in 0..sites.len() {
+            let group = self.find_or_create(&round_robin_sites(&sites, position, replicas), &table.group)?;
             if !groups.contains(&group) {
                 groups.push(group);
             }
@@ -181,9 +185,9 @@ impl GroupAllocator {
             options.members.sort();
             options
         };
-        let wanted = Some(unordered(GroupOptions::parse(&options)?));
-        if let Some(found) = self.catalog.groups().find(|group| group.group().map(unordered) == wanted) {
-            return Ok(found.name.clone());
+        let requested = Some(unordered(GroupOptions::parse(&options)?));
+        if let Some(existing) = self.catalog.groups().find(|group| group.group().map(unordered) == requested) {
+            return Ok(existing.name.clone());
         }
         let is_taken = |name: &str| self.catalog.site(name).is_some() || self.catalog.service(name).is_some();
         let name = names::choose(&names.join("_"), "", "group", is_taken);

@@ -89,12 +89,12 @@ impl Catalog {
             if !has_new_options && old.is_some_and(|old| old.fragment_position(fragment.id).is_some()) {
                 continue;
             }
-            let copies = fragment.replicas.len() + fragment.behind.len();
+            let replica_count = fragment.replicas.len() + fragment.stale_replicas.len();
             for (name, quorum) in [("write_quorum", options.write_quorum), ("read_quorum", options.read_quorum)] {
-                if quorum as usize > copies {
+                if quorum as usize > replica_count {
                     let message =
-                        format!("{name} = {quorum} cannot be met: fragment \"{}\" has {copies}", fragment.name);
-                    return Err(invalid(message + if copies == 1 { " replica" } else { " replicas" })
+                        format!("{name} = {quorum} cannot be met: fragment \"{}\" has {replica_count}", fragment.name);
+                    return Err(invalid(message + if replica_count == 1 { " replica" } else { " replicas" })
                         .hint("Lower the quorum, or increase \"replicas\"."));
                 }
             }
@@ -110,7 +110,7 @@ impl Catalog {
 }
 
 /// Records the merge function of a new CRDT column.
-pub(super) fn merge_column(table: &mut Table, column: ColumnId, merge: Merge) -> Result<()> {
+pub(super) fn set_merge_function(table: &mut Table, column: ColumnId, merge: Merge) -> Result<()> {
     let Some(options) = table.leaderless_mut().filter(|options| options.conflict == Conflict::Crdt) else {
         return Err(Error::unsupported(format!(
             "type {} is only supported in leaderless tables with conflict = 'crdt'",
@@ -125,7 +125,7 @@ pub(super) fn merge_column(table: &mut Table, column: ColumnId, merge: Merge) ->
 /// `ALTER TABLE … SET (…)`
 pub(super) fn set_options(table: &mut Table, change: &LeaderlessChange) -> Result<()> {
     let message = format!("cannot set a leaderless option because table \"{}\" is not leaderless", table.name);
-    table.leaderless_mut().ok_or_else(|| invalid(message))?.change(change.clone());
+    table.leaderless_mut().ok_or_else(|| invalid(message))?.apply_change(change.clone());
     Ok(())
 }
 
@@ -148,7 +148,7 @@ fn check_constraints(table: &Table, options: &LeaderlessOptions) -> Result<()> {
     if !table.foreign_keys.is_empty() {
         return Err(foreign_key_error(table));
     }
-    if table.fragmentation_positions().iter().any(|at| !table.key.contains(&table.columns[*at].id)) {
+    if table.fragmentation_positions().iter().any(|position| !table.key.contains(&table.columns[*position].id)) {
         return Err(unsupported_feature_error(
             table,
             "partitioning by a column outside the primary key",
@@ -158,11 +158,11 @@ fn check_constraints(table: &Table, options: &LeaderlessOptions) -> Result<()> {
     }
     for check in &table.checks {
         // Key columns never change, so they are equal in all versions that are merged.
-        let is_named =
+        let is_referenced =
             |column: &&Column| !table.key.contains(&column.id) && names_column(&check.expression, &column.name);
-        let named: Vec<&Column> = table.columns.iter().filter(is_named).collect();
+        let referenced: Vec<&Column> = table.columns.iter().filter(is_referenced).collect();
         let is_merged = |column: &&Column| options.merge_of(column.id).is_some() || is_siblings(options, column);
-        if named.len() > 1 || named.iter().any(is_merged) {
+        if referenced.len() > 1 || referenced.iter().any(is_merged) {
             let feature = format!("check constraint \"{}\"", check.name);
             return Err(unsupported_feature_error(
                 table,
@@ -189,8 +189,8 @@ fn check_columns(table: &Table, options: &LeaderlessOptions) -> Result<()> {
         }
     }
     let is_indexed = |column: &&Column| table.indexes.iter().any(|index| index.columns.contains(&column.id));
-    let grows = |column: &&Column| options.merge_of(column.id) == Some(Merge::Set) || is_siblings(options, column);
-    if let Some(column) = table.columns.iter().filter(is_indexed).find(grows) {
+    let can_grow = |column: &&Column| options.merge_of(column.id) == Some(Merge::Set) || is_siblings(options, column);
+    if let Some(column) = table.columns.iter().filter(is_indexed).find(can_grow) {
         let feature = format!("an index on column \"{}\"", column.name);
         return Err(unsupported_feature_error(
             table,

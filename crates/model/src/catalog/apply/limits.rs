@@ -30,9 +30,9 @@ pub(super) const MAX_ROLES: usize = 65_536;
 pub(super) const MAX_ACCESS_ENTRIES: usize = 65_536;
 
 /// Checks that one more object can be added to `count` existing ones without exceeding `limit`.
-pub(super) fn check(what: &str, present: usize, limit: usize) -> Result<()> {
-    if present < limit {
+pub(super) fn check(description: &str, count: usize, limit: usize) -> Result<()> {
+    if count < limit {
         return Ok(());
     }
-    Err(Error::new(ErrorKind::ProgramLimit, format!("there can be at most {limit} {what}")))
+    Err(Error::new(ErrorKind::ProgramLimit, format!("there can be at most {limit} {description}")))
 }

@@ -58,18 +58,18 @@ impl Catalog {
         self.tables.values().flat_map(|table| table.fragments.iter().filter(|f| f.lost).map(move |f| (table, f)))
     }
 
-    pub(super) fn lose_site(&mut self, site: &str) -> Result<()> {
+    pub(super) fn mark_site_data_lost(&mut self, site: &str) -> Result<()> {
         let (site, since) = (self.site_named(site)?, self.next_version());
         let has_target_on_site =
             |table: &&Arc<Table>| table.target_fragments().iter().any(|target| target.replicas.contains(&site));
         let splitting: Vec<RelationId> =
             self.tables.values().filter(has_target_on_site).map(|table| table.id).collect();
         self.abort_repartition(&splitting);
-        let is_on_site = |fragment: &Fragment| fragment.written_replicas().any(|copy| copy == site);
+        let is_on_site = |fragment: &Fragment| fragment.written_replicas().any(|replica| replica == site);
         for table in self.tables.values_mut() {
             if table.leaderless().is_none() && table.fragments.iter().any(is_on_site) {
                 for fragment in Arc::make_mut(table).fragments.iter_mut().filter(|f| is_on_site(f)) {
-                    lose_replica(fragment, site, since);
+                    mark_replica_lost(fragment, site, since);
                 }
             }
         }
@@ -77,42 +77,43 @@ impl Catalog {
     }
 
     pub(super) fn rebuild_replica(&mut self, table: &str, fragment: &str, site: &str) -> Result<()> {
-        let (found, at) = self.fragment_named(Some(table), fragment)?;
-        let (id, damaged, since) = (found.id, self.site_named(site)?, self.next_version());
-        found.check_may_rebuild(&found.fragments[at], damaged, site)?;
-        self.update_co_located_fragments(id, at, |fragment| {
-            mark_stale(fragment, damaged, since);
+        let (definition, position) = self.fragment_named(Some(table), fragment)?;
+        let (id, damaged_site, since) = (definition.id, self.site_named(site)?, self.next_version());
+        definition.check_may_rebuild(&definition.fragments[position], damaged_site, site)?;
+        self.update_co_located_fragments(id, position, |fragment| {
+            mark_stale(fragment, damaged_site, since);
             Ok(())
         })
     }
 
     pub(super) fn accept_loss(&mut self, table: &str, fragment: &str, site: &str) -> Result<()> {
-        let (found, at) = self.fragment_named(Some(table), fragment)?;
-        let (id, kept, since) = (found.id, self.site_named(site)?, self.next_version());
-        if !self.co_located_tables(id).iter().any(|table| table.fragments[at].lost) {
+        let (definition, position) = self.fragment_named(Some(table), fragment)?;
+        let (id, chosen_site, since) = (definition.id, self.site_named(site)?, self.next_version());
+        if !self.co_located_tables(id).iter().any(|table| table.fragments[position].lost) {
             return Err(prerequisite_error(format!("fragment \"{fragment}\" is not lost")));
         }
-        if !found.fragments[at].all_replicas().any(|copy| copy == kept) {
+        if !definition.fragments[position].all_replicas().any(|replica| replica == chosen_site) {
             return Err(prerequisite_error(format!("fragment \"{fragment}\" has no replica on site \"{site}\"")));
         }
-        self.update_co_located_fragments(id, at, |fragment| {
+        self.update_co_located_fragments(id, position, |fragment| {
             fragment.lost = false;
-            let Some(copy) = fragment.behind.remove(&kept) else { return Ok(()) };
+            let Some(replica) = fragment.stale_replicas.remove(&chosen_site) else { return Ok(()) };
             fragment.replicas.clone().into_iter().for_each(|other| mark_stale(fragment, other, since));
-            fragment.joining.insert(kept, copy);
-            promote(fragment, kept)
+            fragment.joining.insert(chosen_site, replica);
+            promote(fragment, chosen_site)
         })
     }
 
     /// Rejects commands that would copy the rows of a lost fragment, or co-locate a new table with it.
     pub(super) fn check_lost_unchanged(&self, before: &Catalog, command: &CatalogCommand) -> Result<()> {
         for (table, fragment) in self.lost_fragments() {
-            let gains_child = |child: &Arc<Table>| {
+            let is_new_child = |child: &Arc<Table>| {
                 !before.tables.contains_key(&child.id)
                     && matches!(child.fragmentation, Fragmentation::Derived { parent, .. } if parent == table.id)
             };
-            let splits = matches!(command, CatalogCommand::Succession { .. }) && table.splitting.succession.is_some();
-            if !fragment.joining.is_empty() || splits || self.tables.values().any(gains_child) {
+            let is_repartitioning =
+                matches!(command, CatalogCommand::Repartition { .. }) && table.repartitioning.in_progress.is_some();
+            if !fragment.joining.is_empty() || is_repartitioning || self.tables.values().any(is_new_child) {
                 table.check_not_lost(fragment)?;
             }
         }
@@ -120,7 +121,7 @@ impl Catalog {
     }
 }
 
-fn lose_replica(fragment: &mut Fragment, site: SiteId, since: CatalogVersion) {
+fn mark_replica_lost(fragment: &mut Fragment, site: SiteId, since: CatalogVersion) {
     if fragment.replicas != [site] {
         return mark_stale(fragment, site, since);
     }

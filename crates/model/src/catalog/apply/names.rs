@@ -41,9 +41,9 @@ pub(super) fn no_column(table: &Table, name: &str) -> Error {
 /// `makeObjectName`.
 fn compose(first: &str, second: &str, label: &str) -> String {
     let separators = 1 + usize::from(!second.is_empty());
-    let room = MAX_IDENTIFIER_BYTES.saturating_sub(label.len() + separators);
+    let max_bytes = MAX_IDENTIFIER_BYTES.saturating_sub(label.len() + separators);
     let (mut a, mut b) = (first.len(), second.len());
-    while a + b > room {
+    while a + b > max_bytes {
         if a > b { a -= 1 } else { b -= 1 }
     }
     let (a, b) = (truncate_bytes(first, a), truncate_bytes(second, b));
@@ -57,10 +57,10 @@ fn truncate_bytes(text: &str, bytes: usize) -> &str {
 
 /// Returns the first unused name of the form `<first>_<second>_<label>`, truncated to the identifier length limit. On a
 /// collision, appends 1, 2 and so on to the label.
-pub fn choose(first: &str, second: &str, label: &str, taken: impl Fn(&str) -> bool) -> String {
+pub fn choose(first: &str, second: &str, label: &str, is_taken: impl Fn(&str) -> bool) -> String {
     let mut name = compose(first, second, label);
     let mut number = 0u32;
-    while taken(&name) {
+    while is_taken(&name) {
         number += 1;
         name = compose(first, second, &format!("{label}{number}"));
     }
@@ -133,8 +133,9 @@ impl Table {
     pub(super) fn bind(&self, names: &[String], error: impl Fn(&str) -> Error) -> Result<Vec<ColumnId>> {
         let mut ids = Vec::with_capacity(names.len());
         for name in names {
-            let at = self.position_of(name).filter(|at| !self.columns[*at].hidden).ok_or_else(|| error(name))?;
-            let id = self.columns[at].id;
+            let position =
+                self.position_of(name).filter(|position| !self.columns[*position].hidden).ok_or_else(|| error(name))?;
+            let id = self.columns[position].id;
             if ids.contains(&id) {
                 return Err(Error::new(
                     ErrorKind::DuplicateColumn,

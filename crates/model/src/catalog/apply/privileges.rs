@@ -28,9 +28,9 @@ impl Catalog {
             if grantable {
                 check_circularity(&list, &owner, grantee.as_deref(), grant)?;
             }
-            let at = list.iter().position(|e| e.grantee == *grantee && e.grantor == grant.grantor);
-            let entry = match at {
-                Some(at) => &mut list[at],
+            let position = list.iter().position(|e| e.grantee == *grantee && e.grantor == grant.grantor);
+            let entry = match position {
+                Some(position) => &mut list[position],
                 None => {
                     limits::check("entries in an access control list", list.len(), limits::MAX_ACCESS_ENTRIES)?;
                     list.push(AccessEntry {
@@ -125,17 +125,17 @@ fn revoke_recursively(
     option_only: bool,
     cascade: bool,
 ) -> Result<()> {
-    let Some(at) = list.iter().position(|e| e.grantee.as_deref() == grantee && e.grantor == grantor) else {
+    let Some(position) = list.iter().position(|e| e.grantee.as_deref() == grantee && e.grantor == grantor) else {
         return Ok(());
     };
-    let entry = &mut list[at];
+    let entry = &mut list[position];
     let lost = entry.grantable.intersection(privileges);
     entry.grantable = entry.grantable.without(privileges);
     if !option_only {
         entry.privileges = entry.privileges.without(privileges);
     }
     if entry.privileges.is_empty() {
-        list.remove(at);
+        list.remove(position);
     }
     let Some(grantee) = grantee.filter(|g| *g != owner) else { return Ok(()) };
     // The grantee may still hold the grant option from another grantor.
@@ -146,8 +146,8 @@ fn revoke_recursively(
             return Err(Error::new(ErrorKind::DependentObjects, "dependent privileges exist")
                 .hint("Use CASCADE to revoke them too."));
         }
-        let (to, given) = (next.grantee.clone(), next.privileges.intersection(lost));
-        revoke_recursively(list, owner, to.as_deref(), grantee, given, false, true)?;
+        let (to, granted) = (next.grantee.clone(), next.privileges.intersection(lost));
+        revoke_recursively(list, owner, to.as_deref(), grantee, granted, false, true)?;
     }
     Ok(())
 }
@@ -161,8 +161,8 @@ fn check_circularity(list: &[AccessEntry], owner: &str, grantee: Option<&str>, g
         let (grantor, options) = (entry.grantor.clone(), entry.grantable);
         revoke_recursively(&mut rest, owner, Some(grantee), &grantor, options, true, true)?;
     }
-    let own = rest.iter().filter(|e| e.grantee.as_deref() == Some(&grant.grantor));
-    if own.fold(Privileges::NONE, |sum, e| sum.union(e.grantable)).contains(grant.privileges) {
+    let grantor_entries = rest.iter().filter(|e| e.grantee.as_deref() == Some(&grant.grantor));
+    if grantor_entries.fold(Privileges::NONE, |sum, e| sum.union(e.grantable)).contains(grant.privileges) {
         return Ok(());
     }
     Err(Error::new(ErrorKind::InvalidGrant, "grant options cannot be granted back to your own grantor"))
@@ -179,9 +179,9 @@ pub(super) fn replace_role(list: &mut Vec<AccessEntry>, before: &str, after: &st
             entry.grantor = after.into();
         }
         match renamed.iter_mut().find(|e| e.grantee == entry.grantee && e.grantor == entry.grantor) {
-            Some(same) => {
-                same.privileges = same.privileges.union(entry.privileges);
-                same.grantable = same.grantable.union(entry.grantable);
+            Some(existing) => {
+                existing.privileges = existing.privileges.union(entry.privileges);
+                existing.grantable = existing.grantable.union(entry.grantable);
             }
             None => renamed.push(entry),
         }

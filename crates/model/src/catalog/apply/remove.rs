@@ -128,22 +128,24 @@ impl Catalog {
 
     /// Removes a secondary index. If foreign keys depend on it, drops them with `cascade` and fails otherwise.
     pub(super) fn remove_index(&mut self, mut table: Table, name: &str, cascade: bool) -> Result<()> {
-        let Some(at) = table.indexes.iter().position(|i| i.name == name) else { return Ok(()) };
-        let index = table.indexes.remove(at);
+        let Some(position) = table.indexes.iter().position(|i| i.name == name) else { return Ok(()) };
+        let index = table.indexes.remove(position);
         self.names.remove(name);
         let id = table.id;
         self.tables.insert(id, Arc::new(table));
         if !index.unique {
             return Ok(());
         }
-        let keyed = |table: &Table, columns: &[crate::ColumnId]| {
-            let same = |key: &[crate::ColumnId]| key.len() == columns.len() && columns.iter().all(|c| key.contains(c));
-            (!table.has_hidden_key() && same(&table.key)) || table.indexes.iter().any(|i| i.unique && same(&i.columns))
+        let has_unique_key = |table: &Table, columns: &[crate::ColumnId]| {
+            let has_same_columns =
+                |key: &[crate::ColumnId]| key.len() == columns.len() && columns.iter().all(|c| key.contains(c));
+            (!table.has_hidden_key() && has_same_columns(&table.key))
+                || table.indexes.iter().any(|i| i.unique && has_same_columns(&i.columns))
         };
         let Some(table) = self.tables.get(&id).cloned() else { return Ok(()) };
         let orphaned: Vec<(RelationId, String)> = self
             .references_to(id)
-            .filter(|(_, key)| !keyed(&table, &key.parent_columns))
+            .filter(|(_, key)| !has_unique_key(&table, &key.parent_columns))
             .map(|(child, key)| (child.id, key.name.clone()))
             .collect();
         if !orphaned.is_empty() && !cascade {
@@ -167,29 +169,29 @@ impl Catalog {
     /// Empties the tables by assigning a new ID to each of their fragments. Adopted fragments keep their IDs, so the
     /// caller must delete their rows.
     pub(super) fn truncate(&mut self, tables: &[String], restart_identity: bool) -> Result<()> {
-        let mut emptied = vec![];
+        let mut truncated = vec![];
         for name in tables {
             let table = self.table_named(name)?;
-            if !emptied.contains(&table.id) {
-                emptied.push(table.id);
+            if !truncated.contains(&table.id) {
+                truncated.push(table.id);
             }
         }
-        for id in &emptied {
-            if let Some((child, _)) = self.references_to(*id).find(|(child, _)| !emptied.contains(&child.id)) {
+        for id in &truncated {
+            if let Some((child, _)) = self.references_to(*id).find(|(child, _)| !truncated.contains(&child.id)) {
                 let (c, p) = (&child.name, self.tables.get(id).map_or("", |t| t.name.as_str()));
                 return Err(Error::unsupported("cannot truncate a table referenced in a foreign key constraint")
                     .detail(format!("Table \"{c}\" references \"{p}\"."))
                     .hint(format!("Truncate table \"{c}\" at the same time, or use TRUNCATE ... CASCADE.")));
             }
         }
-        let mut renewed: BTreeMap<FragmentId, FragmentId> = BTreeMap::new();
-        for id in &emptied {
+        let mut new_ids: BTreeMap<FragmentId, FragmentId> = BTreeMap::new();
+        for id in &truncated {
             let Some(table) = self.tables.get(id) else { continue };
             let mut table = (**table).clone();
             for fragment in table.fragments.iter_mut().filter(|f| f.adopted.is_empty()) {
-                let fresh = FragmentId(self.fresh_id()?);
-                renewed.insert(fragment.id, fresh);
-                fragment.id = fresh;
+                let new_id = FragmentId(self.fresh_id()?);
+                new_ids.insert(fragment.id, new_id);
+                fragment.id = new_id;
                 fragment.lost = false;
             }
             self.tables.insert(*id, Arc::new(table));
@@ -199,15 +201,15 @@ impl Catalog {
         }
         for table in self.tables.values_mut() {
             let stale =
-                |f: &crate::Fragment| matches!(f.bounds, FragmentBounds::Derived(p) if renewed.contains_key(&p));
+                |f: &crate::Fragment| matches!(f.bounds, FragmentBounds::Derived(p) if new_ids.contains_key(&p));
             if !table.fragments.iter().any(stale) {
                 continue;
             }
             for fragment in &mut Arc::make_mut(table).fragments {
                 if let FragmentBounds::Derived(parent) = &mut fragment.bounds
-                    && let Some(fresh) = renewed.get(parent)
+                    && let Some(new_id) = new_ids.get(parent)
                 {
-                    *parent = *fresh;
+                    *parent = *new_id;
                 }
             }
         }

@@ -29,22 +29,24 @@ impl Catalog {
     /// Returns true if the catalog uses `auto_split`, a salted key or an ongoing repartition, which older releases
     /// would misread.
     pub fn uses_repartitioning(&self) -> bool {
-        self.tables.values().any(|t| t.splitting.auto || t.splitting.succession.is_some() || t.fragments.are_salted())
+        self.tables
+            .values()
+            .any(|t| t.repartitioning.auto || t.repartitioning.in_progress.is_some() || t.fragments.are_salted())
     }
 
     pub(super) fn apply_repartition_step(&mut self, table: &str, step: &RepartitionStep) -> Result<()> {
-        let named = self.table_named(table)?;
-        let root = self.root_of(&named).clone();
-        match (step, &root.splitting.succession) {
-            (RepartitionStep::Begin { reshape, by_load, down }, None) => {
+        let named_table = self.table_named(table)?;
+        let root = self.root_of(&named_table).clone();
+        match (step, &root.repartitioning.in_progress) {
+            (RepartitionStep::Begin { operation, by_load, down_sites }, None) => {
                 self.check_may_be_split(&root)?;
-                if root.fragments.iter().any(|f| !f.joining.is_empty() || !f.behind.is_empty()) {
+                if root.fragments.iter().any(|f| !f.joining.is_empty() || !f.stale_replicas.is_empty()) {
                     return Err(prerequisite_error(format!(
                         "table \"{table}\" has replicas that are being backfilled or are stale"
                     ))
                     .hint("Retry when all of its replicas are serving. Their progress is shown in atoll.moves."));
                 }
-                let plan = self.plan_repartition(&root, reshape, down)?;
+                let plan = self.plan_repartition(&root, operation, down_sites)?;
                 self.begin_repartition(root.id, &plan, *by_load)
             }
             (RepartitionStep::Begin { .. }, Some(_)) => {
@@ -55,7 +57,7 @@ impl Catalog {
             (RepartitionStep::Switch, Some(_)) => {
                 self.co_located(root.id).into_iter().try_for_each(|id| self.switch_to_targets(id))
             }
-            (RepartitionStep::GiveUp, Some(_)) => {
+            (RepartitionStep::Abort, Some(_)) => {
                 self.abort_repartition(&self.co_located(root.id));
                 Ok(())
             }
@@ -88,23 +90,25 @@ impl Catalog {
                 _ => vec![],
             };
             let (mut targets, mut names) = (vec![], vec![]);
-            for (at, target) in plan.targets.iter().enumerate() {
+            for (position, target) in plan.targets.iter().enumerate() {
                 let name = self.choose_target_name(&table, &plan.sources, target.name, &names);
                 names.push(name.clone());
                 targets.push(Fragment {
                     id: FragmentId(self.fresh_id()?),
                     name,
-                    bounds: parents.get(at).map_or_else(|| target.bounds.clone(), |id| FragmentBounds::Derived(*id)),
+                    bounds: parents
+                        .get(position)
+                        .map_or_else(|| target.bounds.clone(), |id| FragmentBounds::Derived(*id)),
                     replicas: target.sites.clone(),
                     adopted: Default::default(),
                     joining: Default::default(),
-                    behind: Default::default(),
+                    stale_replicas: Default::default(),
                     lost: false,
                 });
             }
-            let sources = plan.sources.iter().map(|at| table.fragments[*at].id).collect();
+            let sources = plan.sources.iter().map(|position| table.fragments[*position].id).collect();
             let mut table = Arc::unwrap_or_clone(table);
-            table.splitting.succession = Some(Repartition { sources, heirs: targets.into(), by_load });
+            table.repartitioning.in_progress = Some(Repartition { sources, targets: targets.into(), by_load });
             self.tables.insert(table.id, Arc::new(table));
         }
         Ok(())
@@ -113,8 +117,8 @@ impl Catalog {
     fn switch_to_targets(&mut self, id: RelationId) -> Result<()> {
         let Some(old) = self.tables.get(&id).cloned() else { return Ok(()) };
         let mut table = (*old).clone();
-        let (Some(Repartition { sources, heirs: targets, by_load }), Some(&first)) =
-            (table.splitting.succession.take(), old.source_positions().first())
+        let (Some(Repartition { sources, targets, by_load }), Some(&first)) =
+            (table.repartitioning.in_progress.take(), old.source_positions().first())
         else {
             return Err(Error::internal(format!(
                 "table \"{}\" has no target fragments although its parent is being repartitioned",
@@ -133,8 +137,8 @@ impl Catalog {
         table.fragments[first] = targets[0].clone();
         table.fragments.retain(|f| !sources.contains(&f.id));
         table.fragments.extend_from_slice(&targets[1..]);
-        table.splitting.generation += 1;
-        let undoable = &mut table.splitting.by_load;
+        table.repartitioning.generation += 1;
+        let undoable = &mut table.repartitioning.by_load;
         undoable.retain(|bounds| targets.iter().all(|target| target.bounds != *bounds));
         if by_load && sources.len() == 1 && !matches!(table.fragmentation, Fragmentation::Derived { .. }) {
             undoable.push(old.fragments[first].bounds.clone());
@@ -146,15 +150,15 @@ impl Catalog {
 
     pub(super) fn abort_repartition(&mut self, tables: &[RelationId]) {
         for id in tables {
-            if let Some(table) = self.tables.get_mut(id).filter(|table| table.splitting.succession.is_some()) {
-                Arc::make_mut(table).splitting.succession = None;
+            if let Some(table) = self.tables.get_mut(id).filter(|table| table.repartitioning.in_progress.is_some()) {
+                Arc::make_mut(table).repartitioning.in_progress = None;
             }
         }
     }
 
     /// Aborts every repartition whose tables, or whose set of co-located tables, have changed since `before`.
     pub(super) fn abort_invalidated_repartitions(&mut self, before: &Catalog) {
-        for table in before.tables.values().filter(|table| table.splitting.succession.is_some()) {
+        for table in before.tables.values().filter(|table| table.repartitioning.in_progress.is_some()) {
             let co_located = before.co_located(table.id);
             let is_same = |id| self.tables.get(id).zip(before.tables.get(id)).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
             if !co_located.iter().all(is_same) || self.co_located(table.id) != co_located {
@@ -178,7 +182,7 @@ impl Catalog {
                 ));
             }
         }
-        table.splitting.auto = auto;
+        table.repartitioning.auto = auto;
         Ok(())
     }
 }

@@ -41,15 +41,15 @@ impl Catalog {
     pub(super) fn plan_repartition(
         &self,
         table: &Table,
-        reshape: &RepartitionOp,
-        down: &[SiteId],
+        operation: &RepartitionOp,
+        down_sites: &[SiteId],
     ) -> Result<RepartitionPlan> {
         if table.fragmentation == Fragmentation::None {
             return Err(Error::unsupported(format!("cannot repartition unfragmented table \"{}\"", table.name))
                 .hint("Only tables created with PARTITION BY or WITH (fragments = …) can be split."));
         }
         let position = |name: &str| self.fragment_named(Some(&table.name), name).map(|(_, at)| at);
-        let (sources, targets) = match reshape {
+        let (sources, targets) = match operation {
             RepartitionOp::Split { fragment, at } => split(table, position(fragment)?, at.as_deref())?,
             RepartitionOp::Merge(a, b) => merge(table, position(a)?, position(b)?)?,
             RepartitionOp::Salt { key, buckets } => self.salt(table, key, *buckets)?,
@@ -68,7 +68,7 @@ impl Catalog {
                 check_hash(&rest, &table.fragments[sources[0]].name, *modulus, *remainder)?;
             }
         }
-        let mut sites = self.choose_target_sites(table, sources[0], targets.len(), down).into_iter();
+        let mut sites = self.choose_target_sites(table, sources[0], targets.len(), down_sites).into_iter();
         let targets =
             targets.into_iter().zip(&mut sites).map(|((bounds, name), sites)| PlannedTarget { bounds, name, sites });
         Ok(RepartitionPlan { targets: targets.collect(), sources })
@@ -76,8 +76,14 @@ impl Catalog {
 
     /// Chooses the sites of the target fragments. Where allowed, targets go to different sites to spread the load,
     /// preferring those with the fewest fragments of the table.
-    fn choose_target_sites(&self, table: &Table, first: usize, targets: usize, down: &[SiteId]) -> Vec<Vec<SiteId>> {
-        let home = &table.fragments[first].replicas;
+    fn choose_target_sites(
+        &self,
+        table: &Table,
+        first_source: usize,
+        targets: usize,
+        down_sites: &[SiteId],
+    ) -> Vec<Vec<SiteId>> {
+        let source_sites = &table.fragments[first_source].replicas;
         let mut sets: Vec<(&Vec<SiteId>, usize)> = vec![];
         let is_declared = table.fragments.iter().any(|f| self.is_declared_fragment(table, &f.name));
         for fragment in table.fragments.iter().filter(|_| !is_declared) {
@@ -86,31 +92,32 @@ impl Catalog {
                 None => sets.push((&fragment.replicas, 1)),
             }
         }
-        sets.retain(|(sites, _)| *sites != home && !sites.iter().any(|site| down.contains(site)));
+        sets.retain(|(sites, _)| *sites != source_sites && !sites.iter().any(|site| down_sites.contains(site)));
         sets.sort_by_key(|(_, fragments)| *fragments);
-        let candidates = [home].into_iter().chain(sets.iter().map(|(sites, _)| *sites));
+        let candidates = [source_sites].into_iter().chain(sets.iter().map(|(sites, _)| *sites));
         candidates.cycle().take(targets).cloned().collect()
     }
 
     /// Returns true if `fragment` was declared with `PARTITION OF` and therefore has its own relation name.
     pub(super) fn is_declared_fragment(&self, table: &Table, fragment: &str) -> bool {
-        self.fragment(fragment).is_some_and(|(of, _)| of.id == table.id)
+        self.fragment(fragment).is_some_and(|(owner, _)| owner.id == table.id)
     }
 
     fn salt(&self, table: &Table, key: &[Value], buckets: u32) -> Result<TargetLayout> {
-        let (home, old) = locate_key(table, key)?;
+        let (base_position, old_buckets) = locate_key(table, key)?;
         if !(2..=limits::MAX_BUCKETS).contains(&buckets) {
             return Err(invalid(format!("number of buckets must be between 2 and {}", limits::MAX_BUCKETS)));
         }
-        if old.len() == buckets as usize {
+        if old_buckets.len() == buckets as usize {
             return Err(prerequisite_error(format!("the key is already salted into {buckets} buckets")));
         }
-        if table.fragments[home].bounds == FragmentBounds::Default {
+        if table.fragments[base_position].bounds == FragmentBounds::Default {
             return Err(Error::unsupported("salting a key of the default fragment is not supported")
                 .hint("Create a separate fragment for the key first."));
         }
-        let has_many = |t: &Table| t.key_positions().iter().any(|at| !t.fragmentation_positions().contains(at));
-        if !self.co_located(table.id).iter().filter_map(|id| self.tables.get(id)).any(|t| has_many(t)) {
+        let has_many_rows_per_key =
+            |t: &Table| t.key_positions().iter().any(|position| !t.fragmentation_positions().contains(position));
+        if !self.co_located(table.id).iter().filter_map(|id| self.tables.get(id)).any(|t| has_many_rows_per_key(t)) {
             return Err(invalid(format!(
                 "cannot salt a key of table \"{}\" because each key has only one row",
                 table.name
@@ -123,9 +130,11 @@ impl Catalog {
             (FragmentBounds::Bucket { key: key.to_vec(), buckets, bucket }, TargetName::Numbered("bucket_", 0))
         };
         let buckets = (0..buckets).map(bucket);
-        Ok(match old.is_empty() {
-            true => (vec![home], [unchanged_target(table, home)].into_iter().chain(buckets).collect()),
-            false => (old, buckets.collect()),
+        Ok(match old_buckets.is_empty() {
+            true => {
+                (vec![base_position], [unchanged_target(table, base_position)].into_iter().chain(buckets).collect())
+            }
+            false => (old_buckets, buckets.collect()),
         })
     }
 
@@ -138,11 +147,12 @@ impl Catalog {
         siblings: &[String],
     ) -> String {
         let TargetName::Numbered(prefix, mut number) = name else { return table.fragments[sources[0]].name.clone() };
-        let stays =
-            |name: &str| table.fragments.iter().enumerate().any(|(at, f)| f.name == name && !sources.contains(&at));
+        let is_kept_name = |name: &str| {
+            table.fragments.iter().enumerate().any(|(position, f)| f.name == name && !sources.contains(&position))
+        };
         loop {
             let name = names::choose(&table.name, "", &format!("{prefix}{number}"), |_| false);
-            if !self.names.contains_key(&name) && !stays(&name) && !siblings.contains(&name) {
+            if !self.names.contains_key(&name) && !is_kept_name(&name) && !siblings.contains(&name) {
                 return name;
             }
             number = number.wrapping_add(1);
@@ -150,13 +160,13 @@ impl Catalog {
     }
 }
 
-fn unchanged_target(table: &Table, at: usize) -> (FragmentBounds, TargetName) {
-    (table.fragments[at].bounds.clone(), TargetName::SameAsSource)
+fn unchanged_target(table: &Table, position: usize) -> (FragmentBounds, TargetName) {
+    (table.fragments[position].bounds.clone(), TargetName::SameAsSource)
 }
 
-fn split(table: &Table, source: usize, at: Option<&[Value]>) -> Result<TargetLayout> {
+fn split(table: &Table, source: usize, split_key: Option<&[Value]>) -> Result<TargetLayout> {
     let name = &table.fragments[source].name;
-    let targets = match (&table.fragments[source].bounds, at) {
+    let targets = match (&table.fragments[source].bounds, split_key) {
         (FragmentBounds::Hash { modulus: half, remainder }, None) => {
             let Some(modulus) = half.checked_mul(2) else {
                 return Err(Error::new(
@@ -173,16 +183,16 @@ fn split(table: &Table, source: usize, at: Option<&[Value]>) -> Result<TargetLay
         (FragmentBounds::Hash { .. }, Some(_)) => {
             return Err(invalid(format!("cannot split hash fragment \"{name}\" at a key")).hint("Omit the AT clause."));
         }
-        (FragmentBounds::Range { from, to }, Some(at)) => {
-            check_values(table, at, 1)?;
-            let mut cut: Vec<RangeBound> = at.iter().cloned().map(RangeBound::Value).collect();
-            cut.resize(from.len(), RangeBound::Min);
-            if compare_bounds(from, &cut).is_ge() || compare_bounds(&cut, to).is_ge() {
+        (FragmentBounds::Range { from, to }, Some(split_key)) => {
+            check_values(table, split_key, 1)?;
+            let mut split_bound: Vec<RangeBound> = split_key.iter().cloned().map(RangeBound::Value).collect();
+            split_bound.resize(from.len(), RangeBound::Min);
+            if compare_bounds(from, &split_bound).is_ge() || compare_bounds(&split_bound, to).is_ge() {
                 return Err(invalid(format!("split key is out of range for fragment \"{name}\""))
                     .detail("The key must be above the fragment's lower bound and below its upper bound."));
             }
-            let lower = FragmentBounds::Range { from: from.clone(), to: cut.clone() };
-            let upper = FragmentBounds::Range { from: cut, to: to.clone() };
+            let lower = FragmentBounds::Range { from: from.clone(), to: split_bound.clone() };
+            let upper = FragmentBounds::Range { from: split_bound, to: to.clone() };
             vec![(lower, TargetName::SameAsSource), (upper, TargetName::Numbered("", table.fragments.len() as u32))]
         }
         (FragmentBounds::Range { .. }, None) => {
@@ -217,25 +227,27 @@ differ by half of it.",
 }
 
 fn unsalt(table: &Table, key: &[Value]) -> Result<TargetLayout> {
-    let (home, buckets) = locate_key(table, key)?;
+    let (base_position, buckets) = locate_key(table, key)?;
     if buckets.is_empty() {
         return Err(prerequisite_error(format!("the key is not salted in table \"{}\"", table.name)));
     }
-    Ok(([home].into_iter().chain(buckets).collect(), vec![unchanged_target(table, home)]))
+    Ok(([base_position].into_iter().chain(buckets).collect(), vec![unchanged_target(table, base_position)]))
 }
 
 /// Returns the position of the fragment whose bounds contain `key`, and the positions of the key's buckets.
 fn locate_key(table: &Table, key: &[Value]) -> Result<(usize, Vec<usize>)> {
     check_values(table, key, table.fragmentation_positions().len())?;
     let key: Vec<&Value> = key.iter().collect();
-    let home = table.fragments.containing_fragment(&key);
-    let home = home.ok_or_else(|| invalid(format!("no fragment of table \"{}\" found for the key", table.name)))?;
-    Ok((home, table.fragments.buckets_of(&key)))
+    let base_position = table.fragments.containing_fragment(&key);
+    let base_position =
+        base_position.ok_or_else(|| invalid(format!("no fragment of table \"{}\" found for the key", table.name)))?;
+    Ok((base_position, table.fragments.buckets_of(&key)))
 }
 
 /// Checks that `values` is a valid prefix of the fragmentation key with at least `min_len` values.
 fn check_values(table: &Table, values: &[Value], min_len: usize) -> Result<()> {
-    let columns: Vec<_> = table.fragmentation_positions().into_iter().map(|at| &table.columns[at]).collect();
+    let columns: Vec<_> =
+        table.fragmentation_positions().into_iter().map(|position| &table.columns[position]).collect();
     if !(min_len..=columns.len()).contains(&values.len()) {
         let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
         return Err(invalid(format!(

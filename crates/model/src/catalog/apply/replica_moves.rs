@@ -35,26 +35,29 @@ impl Catalog {
     /// this name.
     pub fn fragment_named(&self, table: Option<&str>, fragment: &str) -> Result<(&Arc<Table>, usize)> {
         if table.is_none()
-            && let Some(found) = self.fragment(fragment)
+            && let Some(matches) = self.fragment(fragment)
         {
-            return Ok(found);
+            return Ok(matches);
         }
-        let within = |t: &Arc<Table>| table.is_none_or(|name| t.name == name);
-        let at = |t: &Table| t.fragments.iter().position(|f| f.name == fragment);
-        let mut found = self.tables.values().filter(|t| within(t)).filter_map(|t| Some((t, at(t)?)));
-        match (found.next(), found.next()) {
+        let is_candidate = |t: &Arc<Table>| table.is_none_or(|name| t.name == name);
+        let position_in = |t: &Table| t.fragments.iter().position(|f| f.name == fragment);
+        let mut matches = self.tables.values().filter(|t| is_candidate(t)).filter_map(|t| Some((t, position_in(t)?)));
+        match (matches.next(), matches.next()) {
             (Some(only), None) => Ok(only),
             (Some((one, _)), Some((other, _))) => Err(Error::new(
                 ErrorKind::InvalidParameterValue,
                 format!("tables \"{}\" and \"{}\" both have a fragment \"{fragment}\"", one.name, other.name),
             )
             .hint("Specify the table with FRAGMENT f OF t.")),
-            (None, _) => match self.tables.values().find(|t| within(t) && t.name == fragment && t.fragments.len() == 1)
-            {
-                Some(whole) => Ok((whole, 0)),
-                None => Err(Error::new(ErrorKind::UndefinedTable, format!("fragment \"{fragment}\" does not exist"))
-                    .hint("Use SELECT table_name, name FROM atoll.fragments to list the fragments.")),
-            },
+            (None, _) => {
+                match self.tables.values().find(|t| is_candidate(t) && t.name == fragment && t.fragments.len() == 1) {
+                    Some(unfragmented) => Ok((unfragmented, 0)),
+                    None => {
+                        Err(Error::new(ErrorKind::UndefinedTable, format!("fragment \"{fragment}\" does not exist"))
+                            .hint("Use SELECT table_name, name FROM atoll.fragments to list the fragments."))
+                    }
+                }
+            }
         }
     }
 
@@ -62,12 +65,12 @@ impl Catalog {
     pub(super) fn update_co_located_fragments(
         &mut self,
         table: RelationId,
-        at: usize,
+        position: usize,
         mut change: impl FnMut(&mut Fragment) -> Result<()>,
     ) -> Result<()> {
         for id in self.co_located(table) {
             if let Some(table) = self.tables.get_mut(&id)
-                && let Some(fragment) = Arc::make_mut(table).fragments.get_mut(at)
+                && let Some(fragment) = Arc::make_mut(table).fragments.get_mut(position)
             {
                 change(fragment)?;
             }
@@ -76,8 +79,8 @@ impl Catalog {
     }
 
     pub(super) fn begin_move(&mut self, table: &str, fragment: &str, from: Option<&str>, to: &str) -> Result<()> {
-        let (table, at) = self.fragment_named(Some(table), fragment)?;
-        let (id, moved) = (table.id, &table.fragments[at]);
+        let (table, position) = self.fragment_named(Some(table), fragment)?;
+        let (id, moved) = (table.id, &table.fragments[position]);
         let target = self.site_named(to)?;
         let source = match (from, moved.replicas.as_slice()) {
             (Some(name), _) => self.site_named(name)?,
@@ -94,7 +97,7 @@ impl Catalog {
             }
         };
         // A stale replica can be moved too, because the new replica is backfilled from the serving ones.
-        if !moved.replicas.contains(&source) && !moved.behind.contains_key(&source) {
+        if !moved.replicas.contains(&source) && !moved.stale_replicas.contains_key(&source) {
             return Err(prerequisite_error(format!(
                 "fragment \"{fragment}\" has no serving replica on site \"{}\"",
                 self.name_of(source)
@@ -103,41 +106,41 @@ impl Catalog {
         if moved.all_replicas().any(|site| site == target) {
             return Err(prerequisite_error(format!("fragment \"{fragment}\" already has a replica on site \"{to}\"")));
         }
-        if !moved.joining.is_empty() || moved.behind.keys().any(|site| *site != source) {
+        if !moved.joining.is_empty() || moved.stale_replicas.keys().any(|site| *site != source) {
             return Err(prerequisite_error(format!(
                 "a replica of fragment \"{fragment}\" is being backfilled or is stale"
             ))
             .hint("Check its progress in atoll.moves and wait for it to finish, or use CANCEL MOVE."));
         }
-        let building = PendingReplica { replaces: Some(source), stale: false, since: self.next_version() };
-        self.update_co_located_fragments(id, at, |fragment| {
-            fragment.joining.insert(target, building);
+        let pending = PendingReplica { replaces: Some(source), stale: false, since: self.next_version() };
+        self.update_co_located_fragments(id, position, |fragment| {
+            fragment.joining.insert(target, pending);
             Ok(())
         })
     }
 
     pub(super) fn cancel_move(&mut self, table: &str, fragment: &str) -> Result<()> {
-        let (table, at) = self.fragment_named(Some(table), fragment)?;
-        let (id, moved) = (table.id, &table.fragments[at]);
-        if table.repartition_of(at).is_some() {
+        let (table, position) = self.fragment_named(Some(table), fragment)?;
+        let (id, moved) = (table.id, &table.fragments[position]);
+        if table.repartition_of(position).is_some() {
             self.abort_repartition(&self.co_located(id));
             return Ok(());
         }
-        let moving = |replica: &PendingReplica| replica.replaces.is_some();
-        if !moved.joining.values().chain(moved.behind.values()).any(moving) {
+        let is_move_target = |replica: &PendingReplica| replica.replaces.is_some();
+        if !moved.joining.values().chain(moved.stale_replicas.values()).any(is_move_target) {
             return Err(prerequisite_error(format!("fragment \"{fragment}\" is not being moved")));
         }
-        self.update_co_located_fragments(id, at, |fragment| {
-            fragment.joining.retain(|_, replica| !moving(replica));
-            fragment.behind.retain(|_, replica| !moving(replica));
+        self.update_co_located_fragments(id, position, |fragment| {
+            fragment.joining.retain(|_, replica| !is_move_target(replica));
+            fragment.stale_replicas.retain(|_, replica| !is_move_target(replica));
             Ok(())
         })
     }
 
     pub(super) fn promote_replica(&mut self, table: &str, fragment: &str, site: &str) -> Result<()> {
-        let (table, at) = self.fragment_named(Some(table), fragment)?;
+        let (table, position) = self.fragment_named(Some(table), fragment)?;
         let (id, site) = (table.id, self.site_named(site)?);
-        self.update_co_located_fragments(id, at, |fragment| promote(fragment, site))
+        self.update_co_located_fragments(id, position, |fragment| promote(fragment, site))
     }
 
     pub(super) fn mark_site_stale(&mut self, site: &str, lost: bool) -> Result<()> {
@@ -163,12 +166,12 @@ impl Catalog {
         let (site, since) = (self.site_named(site)?, self.next_version());
         let mut changed = false;
         for table in self.tables.values_mut() {
-            if !table.fragments.iter().any(|f| !f.lost && f.behind.contains_key(&site)) {
+            if !table.fragments.iter().any(|f| !f.lost && f.stale_replicas.contains_key(&site)) {
                 continue;
             }
             changed = true;
             for fragment in Arc::make_mut(table).fragments.iter_mut().filter(|f| !f.lost) {
-                if let Some(replica) = fragment.behind.remove(&site) {
+                if let Some(replica) = fragment.stale_replicas.remove(&site) {
                     fragment.joining.insert(site, PendingReplica { since, ..replica });
                 }
             }
@@ -178,7 +181,7 @@ impl Catalog {
         if changed { Ok(()) } else { Err(no_replica_error()) }
     }
 
-    pub(super) fn set_on_replica_down(&mut self, table: &Table, choice: OnReplicaDown) -> Result<()> {
+    pub(super) fn set_on_replica_down(&mut self, table: &Table, policy: OnReplicaDown) -> Result<()> {
         if let Fragmentation::Derived { parent, .. } = &table.fragmentation {
             let parent = self.tables.get(parent).map_or("", |t| t.name.as_str());
             return Err(Error::unsupported(format!(
@@ -191,7 +194,7 @@ impl Catalog {
         }
         for id in self.co_located(table.id) {
             if let Some(table) = self.tables.get_mut(&id) {
-                Arc::make_mut(table).on_replica_down = choice;
+                Arc::make_mut(table).on_replica_down = policy;
             }
         }
         Ok(())
@@ -220,7 +223,7 @@ impl Catalog {
         CatalogVersion(self.version.0 + 1)
     }
 
-    /// Returns true if [`CatalogCommand::SetBehind`](crate::CatalogCommand::SetBehind) would mark a replica on `site`
+    /// Returns true if [`CatalogCommand::MarkSiteStale`](crate::CatalogCommand::MarkSiteStale) would mark a replica on `site`
     /// stale. `lost` means that the site has failed permanently.
     pub fn can_mark_site_stale(&self, site: SiteId, lost: bool) -> bool {
         self.tables.values().any(|t| t.fragments.iter().any(|f| can_mark_stale(t, f, site, lost)))
@@ -234,15 +237,15 @@ impl Catalog {
 /// Returns true if the fragment can remain in service without its replica on `site`, either temporarily or, if `lost`,
 /// permanently.
 fn can_mark_stale(table: &Table, fragment: &Fragment, site: SiteId, lost: bool) -> bool {
-    let spare = (lost || table.on_replica_down == OnReplicaDown::CatchUp) && fragment.replicas.len() > 1;
-    fragment.joining.contains_key(&site) || (spare && fragment.replicas.contains(&site))
+    let is_dispensable = (lost || table.on_replica_down == OnReplicaDown::CatchUp) && fragment.replicas.len() > 1;
+    fragment.joining.contains_key(&site) || (is_dispensable && fragment.replicas.contains(&site))
 }
 
 /// Takes a serving or joining replica out of service until it has caught up.
 pub(super) fn mark_stale(fragment: &mut Fragment, site: SiteId, since: CatalogVersion) {
     let replaces = fragment.joining.remove(&site).and_then(|replica| replica.replaces);
     fragment.replicas.retain(|s| *s != site);
-    fragment.behind.insert(site, PendingReplica { replaces, stale: true, since });
+    fragment.stale_replicas.insert(site, PendingReplica { replaces, stale: true, since });
 }
 
 /// Promotes the joining replica on `site` to a serving replica and removes the replica that it replaces, if any.
@@ -259,10 +262,10 @@ pub(super) fn promote(fragment: &mut Fragment, site: SiteId) -> Result<()> {
     };
     fragment.adopted.remove(&source);
     match fragment.replicas.iter().position(|s| *s == source) {
-        Some(at) => fragment.replicas[at] = site,
+        Some(position) => fragment.replicas[position] = site,
         // The source replica was marked stale during the move.
         None => {
-            fragment.behind.remove(&source);
+            fragment.stale_replicas.remove(&source);
             fragment.joining.remove(&source);
             fragment.replicas.push(site);
         }

@@ -65,14 +65,15 @@ impl Catalog {
     /// Describes the objects that `role` owns or has privileges on.
     fn dependents_of_role(&self, role: &str) -> Vec<String> {
         let owned = self.access.owners.iter().filter(|(_, owner)| *owner == role);
-        let mut found: Vec<String> = owned.map(|(id, _)| format!("owner of {}", self.describe_relation(*id))).collect();
+        let mut dependents: Vec<String> =
+            owned.map(|(id, _)| format!("owner of {}", self.describe_relation(*id))).collect();
         let lists = self.access.lists.iter().map(|(id, list)| (self.describe_relation(*id), list));
         for (object, list) in lists.chain(self.access.schema.iter().map(|list| ("schema public".to_owned(), list))) {
             if list.iter().any(|e| e.grantee.as_deref() == Some(role) || e.grantor == role) {
-                found.push(format!("privileges for {object}"));
+                dependents.push(format!("privileges for {object}"));
             }
         }
-        found
+        dependents
     }
 
     fn describe_relation(&self, id: crate::RelationId) -> String {
@@ -149,15 +150,15 @@ impl Catalog {
             return Err(Error::unsupported(format!("cannot change owner of sequence \"{relation}\""))
                 .detail("The sequence is owned by a column, so it has the same owner as that column's table."));
         }
-        let before = self.owner_of(id).to_owned();
-        self.change_owner(id, &before, owner);
+        let old_owner = self.owner_of(id).to_owned();
+        self.change_owner(id, &old_owner, owner);
         Ok(())
     }
 
     /// Changes a relation's owner, and replaces the old owner in the access control lists of the relation and its
     /// sequences.
-    fn change_owner(&mut self, id: crate::RelationId, before: &str, owner: &str) {
-        if before == owner {
+    fn change_owner(&mut self, id: crate::RelationId, old_owner: &str, owner: &str) {
+        if old_owner == owner {
             return;
         }
         if owner == BOOTSTRAP_ROLE {
@@ -168,7 +169,7 @@ impl Catalog {
         let owned = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(t, _)| t == id)).map(|s| s.id);
         for object in std::iter::once(id).chain(owned.collect::<Vec<_>>()) {
             if let Some(list) = self.access.lists.get_mut(&object) {
-                super::privileges::replace_role(list, before, owner);
+                super::privileges::replace_role(list, old_owner, owner);
             }
         }
     }

@@ -74,9 +74,9 @@ impl Script {
                 FragmentBounds::List(values) => format!("list of {}", values.len()),
                 FragmentBounds::Range { .. } => "range".into(),
                 FragmentBounds::Bucket { buckets, bucket, .. } => format!("bucket {bucket}/{buckets}"),
-                FragmentBounds::Derived(of) => {
+                FragmentBounds::Derived(parent_id) => {
                     let parents = self.catalog.tables.values().flat_map(|t| &t.fragments);
-                    parents.filter(|p| p.id == *of).map(|p| format!("with {}", p.name)).collect()
+                    parents.filter(|p| p.id == *parent_id).map(|p| format!("with {}", p.name)).collect()
                 }
             };
             format!("{} [{bounds}] @ {}", f.name, f.replicas.iter().map(site).collect::<Vec<_>>().join(" "))
@@ -155,21 +155,21 @@ fn index(column: &str) -> NewIndex {
     NewIndex { name: None, columns: vec![column.into()], unique: true, constraint: true }
 }
 
-fn with(mut table: NewTable, fragmentation: NewFragmentation) -> NewTable {
+fn with_fragmentation(mut table: NewTable, fragmentation: NewFragmentation) -> NewTable {
     table.fragmentation = fragmentation;
     table
 }
 
-fn at(mut table: NewTable, sites: &[&str]) -> NewTable {
+fn on_sites(mut table: NewTable, sites: &[&str]) -> NewTable {
     table.sites = sites.iter().map(|s| s.to_string()).collect();
     table
 }
 
 fn derived(table: NewTable, parent: &str, column: &str) -> NewTable {
-    with(table, NewFragmentation::Derived { parent: parent.into(), column: column.into() })
+    with_fragmentation(table, NewFragmentation::Derived { parent: parent.into(), column: column.into() })
 }
 
-fn foreign(columns: &[&str], parent: &str, parent_columns: &[&str]) -> NewForeignKey {
+fn new_foreign_key(columns: &[&str], parent: &str, parent_columns: &[&str]) -> NewForeignKey {
     NewForeignKey {
         name: None,
         columns: columns.iter().map(|c| c.to_string()).collect(),
@@ -224,9 +224,9 @@ fn view(name: &str, query: &str, depends_on: &[&str]) -> CatalogCommand {
 }
 
 /// Returns part of the news schema: `users`, fragmented by region, and `reads`, derived from it.
-fn news() -> Script {
+fn news_schema() -> Script {
     let mut s = Script::new();
-    s.create(with(table("users", "uid text key, region text"), NewFragmentation::List("region".into())));
+    s.create(with_fragmentation(table("users", "uid text key, region text"), NewFragmentation::List("region".into())));
     s.ok(fragment("users", "users_bj", list(&["Beijing"]), &["bj"]));
     s.create(derived(table("reads", "rid bigint key, uid text"), "users", "uid"));
     s.ok(fragment("users", "users_hk", list(&["Hong Kong"]), &["hk", "bj"]));
@@ -235,7 +235,7 @@ fn news() -> Script {
 
 #[test]
 fn assigns_fragments_to_sites() {
-    let mut s = news();
+    let mut s = news_schema();
     assert_eq!(s.fragments("users"), ["users_bj [list of 1] @ bj", "users_hk [list of 1] @ hk bj"]);
     assert_eq!(s.fragments("reads"), ["reads_bj [with users_bj] @ bj", "reads_hk [with users_hk] @ hk bj"]);
     let reads = s.table("reads");
@@ -248,19 +248,22 @@ fn assigns_fragments_to_sites() {
         ["plain_0 [0/4] @ main", "plain_1 [1/4] @ bj", "plain_2 [2/4] @ hk", "plain_3 [3/4] @ sh"]
     );
     assert!(s.table("plain").has_hidden_key() && s.table("plain").columns[1].hidden);
-    let mut copied = at(table("copied", "a integer key"), &["bj", "hk", "sh"]);
+    let mut copied = on_sites(table("copied", "a integer key"), &["bj", "hk", "sh"]);
     (copied.fragments, copied.replicas) = (Some(2), 2);
     s.create(copied);
     assert_eq!(s.fragments("copied"), ["copied_0 [0/2] @ bj hk", "copied_1 [1/2] @ hk sh"]);
     s.create(derived(table("direct", "b integer, a integer"), "copied", "a"));
     assert_eq!(s.fragments("direct"), ["direct_0 [0/2] @ bj hk", "direct_1 [1/2] @ hk sh"]);
-    s.create(with(at(table("everywhere", "a integer key"), &["bj", "hk"]), NewFragmentation::Copies));
+    s.create(with_fragmentation(
+        on_sites(table("everywhere", "a integer key"), &["bj", "hk"]),
+        NewFragmentation::Replicated,
+    ));
     assert_eq!(s.fragments("everywhere"), ["everywhere [all] @ bj hk"]);
 }
 
 #[test]
 fn bounds_never_overlap() {
-    let mut s = news();
+    let mut s = news_schema();
     let mut errors = vec![
         s.error_of(fragment("users", "users_bj", list(&["x"]), &[])),
         s.error_of(fragment("users", "u", list(&["x", "Beijing"]), &[])),
@@ -271,12 +274,12 @@ fn bounds_never_overlap() {
     ];
     s.ok(fragment("users", "users_rest", FragmentBounds::Default, &[]));
     errors.push(s.error_of(fragment("users", "u", FragmentBounds::Default, &[])));
-    s.create(with(table("r", "a integer key"), NewFragmentation::Range(vec!["a".into()])));
+    s.create(with_fragmentation(table("r", "a integer key"), NewFragmentation::Range(vec!["a".into()])));
     s.ok(fragment("r", "r1", range(0, 10), &[]));
     s.ok(fragment("r", "r2", range(10, 20), &[]));
     errors.push(s.error_of(fragment("r", "r3", range(19, 30), &[])));
     errors.push(s.error_of(fragment("r", "r3", range(30, 30), &[])));
-    s.create(with(table("h", "a integer key"), NewFragmentation::Hash(vec!["a".into()])));
+    s.create(with_fragmentation(table("h", "a integer key"), NewFragmentation::Hash(vec!["a".into()])));
     s.ok(fragment("h", "h1", hash(4, 1), &[]));
     errors.push(s.error_of(fragment("h", "h2", hash(2, 1), &[])));
     errors.push(s.error_of(fragment("h", "h2", hash(6, 0), &[])));
@@ -305,7 +308,7 @@ fn bounds_never_overlap() {
 
 #[test]
 fn rejects_invalid_table_definitions() {
-    let mut s = news();
+    let mut s = news_schema();
     let mut many = table("many", "a integer key");
     many.replicas = 5;
     let errors = [
@@ -315,11 +318,11 @@ fn rejects_invalid_table_definitions() {
         s.create_error(NewTable { uniques: vec![index("b")], ..table("t", "a integer") }),
         s.create_error(table("t", "a json key")),
         s.create_error(table("t", "a numeric(39)")),
-        s.create_error(with(table("t", "a integer"), NewFragmentation::List("b".into()))),
+        s.create_error(with_fragmentation(table("t", "a integer"), NewFragmentation::List("b".into()))),
         s.create_error(derived(table("t", "a integer"), "users", "a")),
         s.create_error(derived(table("t", "a integer"), "nothing", "a")),
         s.create_error(many),
-        s.create_error(at(table("t", "a integer"), &["nowhere"])),
+        s.create_error(on_sites(table("t", "a integer"), &["nowhere"])),
         s.create_error(NewTable { fragments: Some(5000), ..table("t", "a integer") }),
     ];
     assert_eq!(
@@ -347,24 +350,33 @@ fn rejects_invalid_table_definitions() {
 /// Checks which foreign keys connect rows in corresponding fragments.
 #[test]
 fn detects_co_located_foreign_keys() {
-    let mut s = news();
-    s.create(with(at(table("articles", "aid integer key, code text unique"), &["bj", "hk"]), NewFragmentation::Copies));
+    let mut s = news_schema();
+    s.create(with_fragmentation(
+        on_sites(table("articles", "aid integer key, code text unique"), &["bj", "hk"]),
+        NewFragmentation::Replicated,
+    ));
     s.create(table("spread", "id integer key, other integer, tag text"));
     // Also derived from `users`, on the same column.
     s.create(derived(table("logins", "uid text key, n integer"), "users", "uid"));
     let visits = derived(table("visits", "uid text, n integer"), "users", "uid");
     s.create(with_foreign_key(
-        with_foreign_key(visits, foreign(&["uid"], "logins", &[])),
-        foreign(&["n"], "spread", &[]),
+        with_foreign_key(visits, new_foreign_key(&["uid"], "logins", &[])),
+        new_foreign_key(&["n"], "spread", &[]),
     ));
     let likes = derived(table("likes", "uid text, aid integer, code text"), "users", "uid");
     s.create(with_foreign_key(
-        with_foreign_key(likes, foreign(&["aid"], "articles", &[])),
-        foreign(&["code"], "articles", &["code"]),
+        with_foreign_key(likes, new_foreign_key(&["aid"], "articles", &[])),
+        new_foreign_key(&["code"], "articles", &["code"]),
     ));
-    s.create(with_foreign_key(table("entries", "id integer key, up integer"), foreign(&["up"], "entries", &[])));
-    s.create(with_foreign_key(at(table("tree", "id integer key, up integer"), &["bj"]), foreign(&["up"], "tree", &[])));
-    let together = |name: &str| -> Vec<String> {
+    s.create(with_foreign_key(
+        table("entries", "id integer key, up integer"),
+        new_foreign_key(&["up"], "entries", &[]),
+    ));
+    s.create(with_foreign_key(
+        on_sites(table("tree", "id integer key, up integer"), &["bj"]),
+        new_foreign_key(&["up"], "tree", &[]),
+    ));
+    let co_location_of = |name: &str| -> Vec<String> {
         let child = s.table(name);
         let key = |key: &ForeignKey| {
             let parent = &s.catalog.tables[&key.parent];
@@ -373,17 +385,17 @@ fn detects_co_located_foreign_keys() {
         };
         child.foreign_keys.iter().map(key).collect()
     };
-    assert_eq!(together("visits"), ["visits_uid_fkey beside", "visits_n_fkey apart", "visits_uid_fkey1 beside"]);
-    assert_eq!(together("likes"), ["likes_aid_fkey apart", "likes_code_fkey apart", "likes_uid_fkey beside"]);
-    assert_eq!(together("entries"), ["entries_up_fkey apart"]);
+    assert_eq!(co_location_of("visits"), ["visits_uid_fkey beside", "visits_n_fkey apart", "visits_uid_fkey1 beside"]);
+    assert_eq!(co_location_of("likes"), ["likes_aid_fkey apart", "likes_code_fkey apart", "likes_uid_fkey beside"]);
+    assert_eq!(co_location_of("entries"), ["entries_up_fkey apart"]);
     // The table has one fragment, but its hash fragmentation could produce more.
-    assert_eq!(together("tree"), ["tree_up_fkey apart"]);
+    assert_eq!(co_location_of("tree"), ["tree_up_fkey apart"]);
     let errors = [
-        s.create_error(with_foreign_key(table("t", "tag text"), foreign(&["tag"], "spread", &["tag"]))),
-        s.create_error(with_foreign_key(table("t", "tag text"), foreign(&["tag"], "spread", &[]))),
-        s.create_error(with_foreign_key(table("t", "tag text"), foreign(&["nothing"], "spread", &[]))),
-        s.create_error(with_foreign_key(table("t", "a integer"), foreign(&["a"], "nothing", &[]))),
-        s.create_error(with_foreign_key(table("t", "a integer"), foreign(&["a"], "spread", &["id", "tag"]))),
+        s.create_error(with_foreign_key(table("t", "tag text"), new_foreign_key(&["tag"], "spread", &["tag"]))),
+        s.create_error(with_foreign_key(table("t", "tag text"), new_foreign_key(&["tag"], "spread", &[]))),
+        s.create_error(with_foreign_key(table("t", "tag text"), new_foreign_key(&["nothing"], "spread", &[]))),
+        s.create_error(with_foreign_key(table("t", "a integer"), new_foreign_key(&["a"], "nothing", &[]))),
+        s.create_error(with_foreign_key(table("t", "a integer"), new_foreign_key(&["a"], "spread", &["id", "tag"]))),
     ];
     assert_eq!(
         errors,
@@ -399,9 +411,12 @@ fn detects_co_located_foreign_keys() {
 
 #[test]
 fn rejects_dropping_objects_with_dependents() {
-    let mut s = news();
-    s.create(with(at(table("p", "id integer key, n integer unique"), &["bj"]), NewFragmentation::Copies));
-    s.create(with_foreign_key(at(table("c", "p integer"), &["bj"]), foreign(&["p"], "p", &["n"])));
+    let mut s = news_schema();
+    s.create(with_fragmentation(
+        on_sites(table("p", "id integer key, n integer unique"), &["bj"]),
+        NewFragmentation::Replicated,
+    ));
+    s.create(with_foreign_key(on_sites(table("c", "p integer"), &["bj"]), new_foreign_key(&["p"], "p", &["n"])));
     s.ok(view("v", "SELECT id FROM p", &["p"]));
     s.ok(view("w", "SELECT id FROM v", &["v"]));
     let errors = [
@@ -523,24 +538,28 @@ fn postgres_site(name: &str) -> CatalogCommand {
 
 #[test]
 fn external_table_can_be_adopted_only_once() {
-    let mut s = news();
+    let mut s = news_schema();
     s.ok(postgres_site("pg"));
     s.ok(postgres_site("pg2"));
-    let part = |name: &str, value: &str, sites: &[&str]| fragment("users", name, list(&[value]), sites);
-    s.ok(adopting(part("users_pg", "pg", &["pg"]), "users"));
+    let partition = |name: &str, value: &str, sites: &[&str]| fragment("users", name, list(&[value]), sites);
+    s.ok(adopting(partition("users_pg", "pg", &["pg"]), "users"));
     assert_eq!(s.table("users").fragments[2].adopted.values().collect::<Vec<_>>(), ["public.users"]);
     // The same name on another site is a different table.
-    s.ok(adopting(part("users_pg2", "pg2", &["pg2"]), "public.users"));
-    let whole = |table: NewTable| adopting(CatalogCommand::CreateTable(Box::new(table)), "shop.t");
-    let there = |columns: &str| with(at(table("t", columns), &["pg"]), NewFragmentation::Copies);
+    s.ok(adopting(partition("users_pg2", "pg2", &["pg2"]), "public.users"));
+    let adopt_whole = |table: NewTable| adopting(CatalogCommand::CreateTable(Box::new(table)), "shop.t");
+    let table_on_pg =
+        |columns: &str| with_fragmentation(on_sites(table("t", columns), &["pg"]), NewFragmentation::Replicated);
     let errors = [
-        s.error_of(adopting(part("u", "x", &["pg"]), "public.users")),
-        s.error_of(adopting(part("u", "x", &["pg", "pg2"]), "public.u")),
-        s.error_of(adopting(part("u", "x", &["bj"]), "public.u")),
-        s.error_of(adopting(part("u", "x", &["pg"]), ".u")),
-        s.error_of(whole(there("a integer"))),
-        s.error_of(whole(at(table("t", "a integer key"), &["pg"]))),
-        s.error_of(whole(with_foreign_key(there("a integer key, uid text"), foreign(&["uid"], "users", &["uid"])))),
+        s.error_of(adopting(partition("u", "x", &["pg"]), "public.users")),
+        s.error_of(adopting(partition("u", "x", &["pg", "pg2"]), "public.u")),
+        s.error_of(adopting(partition("u", "x", &["bj"]), "public.u")),
+        s.error_of(adopting(partition("u", "x", &["pg"]), ".u")),
+        s.error_of(adopt_whole(table_on_pg("a integer"))),
+        s.error_of(adopt_whole(on_sites(table("t", "a integer key"), &["pg"]))),
+        s.error_of(adopt_whole(with_foreign_key(
+            table_on_pg("a integer key, uid text"),
+            new_foreign_key(&["uid"], "users", &["uid"]),
+        ))),
     ];
     assert_eq!(
         errors,
@@ -554,7 +573,7 @@ fn external_table_can_be_adopted_only_once() {
             "0A000 cannot adopt rows into table \"t\" because it has foreign keys",
         ]
     );
-    s.ok(whole(there("a integer key")));
+    s.ok(adopt_whole(table_on_pg("a integer key")));
     // TRUNCATE keeps the IDs of adopted fragments, because a new ID would not empty them.
     let before: Vec<FragmentId> = s.table("users").fragments.iter().map(|f| f.id).collect();
     s.ok(drop("reads", false));
@@ -563,12 +582,12 @@ fn external_table_can_be_adopted_only_once() {
     assert_eq!(before.iter().zip(&after).map(|(a, b)| a == b).collect::<Vec<_>>(), [false, false, true, true]);
     // After its fragment is dropped, the table can be adopted again.
     s.ok(drop("users_pg", false));
-    s.ok(adopting(part("users_again", "pg", &["pg"]), "users"));
+    s.ok(adopting(partition("users_again", "pg", &["pg"]), "users"));
 }
 
 #[test]
 fn alter_site_adds_sets_and_drops_options() {
-    let mut s = news();
+    let mut s = news_schema();
     s.ok(postgres_site("pg"));
     let change = |site: &str, changes: &[OptionChange]| CatalogCommand::AlterSite {
         name: site.into(),

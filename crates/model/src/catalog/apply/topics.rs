@@ -16,7 +16,7 @@ impl Catalog {
     ) -> Result<()> {
         self.create_table(new)?;
         let id = self.table_named(&new.name)?.id;
-        self.topics.insert(id, Topic { retention, waiting: vec![], broker: broker.cloned() });
+        self.topics.insert(id, Topic { retention, queue_tables: vec![], broker: broker.cloned() });
         if new.auto_split { self.check_may_be_split(&*self.table_named(&new.name)?) } else { Ok(()) }
     }
 
@@ -34,25 +34,27 @@ impl Catalog {
 
     pub(super) fn set_unknown_fields(&mut self, topic: &str, ignored: bool) -> Result<()> {
         let id = self.topic_named(topic)?.id;
-        if let Some(at) = &mut self.topics.entry(id).or_default().broker {
-            at.ignores_unknown_fields = ignored;
+        if let Some(broker_topic) = &mut self.topics.entry(id).or_default().broker {
+            broker_topic.ignores_unknown_fields = ignored;
         }
         Ok(())
     }
 
     /// Rejects changes that a broker-backed topic cannot support, because its events are not stored in its table.
     pub(super) fn check_broker_topics(&self, before: &Catalog) -> Result<()> {
-        for (table, at) in self.topics.iter().filter_map(|(id, topic)| self.tables.get(id).zip(topic.broker.as_ref())) {
+        for (table, broker_topic) in
+            self.topics.iter().filter_map(|(id, topic)| self.tables.get(id).zip(topic.broker.as_ref()))
+        {
             let first = |table: &Table| table.fragments.first().map(|fragment| fragment.id);
             let action = if table.primary_key.is_some() || !table.indexes.is_empty() || !table.foreign_keys.is_empty() {
                 "have keys or indexes"
-            } else if at.key.iter().any(|column| table.position_of(column).is_none()) {
+            } else if broker_topic.key.iter().any(|column| table.position_of(column).is_none()) {
                 "drop or rename a partition key column"
             } else if before.tables.get(&table.id).is_some_and(|old| first(old) != first(table)) {
                 "be truncated"
-            } else if before.tables.get(&table.id).is_some_and(|old| !is_record_compatible(old, table, at)) {
+            } else if before.tables.get(&table.id).is_some_and(|old| !is_record_compatible(old, table, broker_topic)) {
                 "be altered in a way that is incompatible with its existing records"
-            } else if self.service(&at.site).is_none() {
+            } else if self.service(&broker_topic.site).is_none() {
                 "exist without its site"
             } else {
                 continue;
@@ -65,9 +67,11 @@ impl Catalog {
         Ok(())
     }
 
-    pub(super) fn check_no_topics_at(&self, site: &str) -> Result<()> {
-        let on_site =
-            self.tables.values().filter(|table| self.broker_topic(table.id).is_some_and(|at| at.site == site));
+    pub(super) fn check_no_topics_on(&self, site: &str) -> Result<()> {
+        let on_site = self
+            .tables
+            .values()
+            .filter(|table| self.broker_topic(table.id).is_some_and(|broker_topic| broker_topic.site == site));
         let lines: Vec<String> = on_site.map(|table| format!("topic {} depends on site {site}", table.name)).collect();
         if lines.is_empty() {
             Ok(())
@@ -104,8 +108,8 @@ impl Catalog {
         let dependencies =
             depends_on.iter().map(|name| self.resolve_dependency(name)).collect::<Result<BTreeSet<_>>>()?;
         let depends_on = dependencies.into_iter().chain([topic.id]).collect::<BTreeSet<_>>().into_iter().collect();
-        let (id, waiting, rejected) = match self.consumer(name) {
-            Some(old) if replace && old.topic == topic.id => (old.id, old.waiting, old.rejected),
+        let (id, queue_table, dead_letter_table) = match self.consumer(name) {
+            Some(old) if replace && old.topic == topic.id => (old.id, old.queue_table, old.dead_letter_table),
             Some(old) if replace => {
                 return Err(Error::new(
                     ErrorKind::InvalidObjectDefinition,
@@ -119,18 +123,25 @@ impl Catalog {
             None => {
                 limits::check("consumers", self.consumers.len(), limits::MAX_CONSUMERS)?;
                 let mut created = vec![];
-                let at_broker = self.broker_topic(topic.id).is_some();
-                for table in if at_broker { definition.broker_tables() } else { definition.tables() } {
+                let is_on_broker = self.broker_topic(topic.id).is_some();
+                for table in if is_on_broker { definition.broker_tables() } else { definition.tables() } {
                     self.create_table(&table)?;
                     created.push(self.table_named(&table.name)?.id);
                 }
-                if !at_broker {
-                    self.topics.entry(topic.id).or_default().waiting.push(created[0]);
+                if !is_on_broker {
+                    self.topics.entry(topic.id).or_default().queue_tables.push(created[0]);
                 }
                 (RelationId(self.fresh_id()?), created[0], created[1])
             }
         };
-        let consumer = Consumer { id, definition: definition.clone(), topic: topic.id, waiting, rejected, depends_on };
+        let consumer = Consumer {
+            id,
+            definition: definition.clone(),
+            topic: topic.id,
+            queue_table,
+            dead_letter_table,
+            depends_on,
+        };
         self.consumers.insert(id, Arc::new(consumer));
         Ok(())
     }
@@ -145,13 +156,13 @@ impl Catalog {
     /// Drops a consumer and its tables. Objects that depend on those tables are dropped with `cascade` and cause an
     /// error otherwise.
     pub(super) fn remove_consumer(&mut self, consumer: &Consumer, cascade: bool) -> Result<()> {
-        for table in [consumer.waiting, consumer.rejected] {
+        for table in [consumer.queue_table, consumer.dead_letter_table] {
             self.drop_dependents(&format!("consumer {}", consumer.definition.name), table, cascade)?;
         }
         if let Some(topic) = self.topics.get_mut(&consumer.topic) {
-            topic.waiting.retain(|table| *table != consumer.waiting);
+            topic.queue_tables.retain(|table| *table != consumer.queue_table);
         }
-        for table in [consumer.waiting, consumer.rejected] {
+        for table in [consumer.queue_table, consumer.dead_letter_table] {
             if let Some(table) = self.tables.get(&table).cloned() {
                 self.remove_table_entries(&table);
             }
@@ -173,11 +184,11 @@ impl Catalog {
 }
 
 /// Returns true if records that match the `old` topic definition also match `new` and have the same meaning.
-fn is_record_compatible(old: &Table, new: &Table, at: &BrokerTopic) -> bool {
-    let stays = old.columns.iter().all(|column| match new.position(column.id) {
+fn is_record_compatible(old: &Table, new: &Table, broker_topic: &BrokerTopic) -> bool {
+    let keeps_columns = old.columns.iter().all(|column| match new.position(column.id) {
         Some(position) => new.columns[position].name == column.name,
-        None => at.ignores_unknown_fields,
+        None => broker_topic.ignores_unknown_fields,
     });
     let mut added = new.columns.iter().filter(|column| old.position(column.id).is_none());
-    stays && added.all(|column| !column.not_null && column.missing.is_null())
+    keeps_columns && added.all(|column| !column.not_null && column.missing.is_null())
 }

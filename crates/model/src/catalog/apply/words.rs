@@ -5,7 +5,7 @@
 
 mod tokens;
 
-use tokens::{Kind, Token, tokenize};
+use tokens::{Token, TokenKind, tokenize};
 
 /// PostgreSQL's reserved words, including those that may only name functions or types. As names they need quotes.
 #[rustfmt::skip]
@@ -63,7 +63,7 @@ pub(super) fn may_read_column(statements: &str, column: &str) -> bool {
     let tokens = tokenize(statements);
     (0..tokens.len()).any(|at| {
         let (before, token, after) = (&tokens[..at], &tokens[at], &tokens[at + 1..]);
-        let is_type = ends_with(before, &["::"]) || after.first().is_some_and(|next| next.kind == Kind::Literal);
+        let is_type = ends_with(before, &["::"]) || after.first().is_some_and(|next| next.kind == TokenKind::Literal);
         let is_field = ends_with(before, &["extract", "("]) && starts_with(after, &["from"]);
         let is_column = token.is_name() && !is_type && !is_field && !starts_with(after, &["("]);
         (is_column && token.text == column) || token.is("*") || (token.is("into") && inserts_whole_rows(after))
@@ -83,11 +83,11 @@ fn column_references(tokens: &[Token]) -> Vec<&Token> {
     for (at, token) in tokens.iter().enumerate() {
         let (before, after) = (&tokens[..at], &tokens[at + 1..]);
         expects_operand = match token.kind {
-            Kind::Literal => false,
+            TokenKind::Literal => false,
             // A type follows `::`. A dot continues a column name, or else a type name or a field selection.
-            Kind::Symbol if token.is("::") || token.is(".") => expects_operand,
-            Kind::Symbol if token.is(")") => closes_operator(before),
-            Kind::Symbol => !token.is("]"),
+            TokenKind::Symbol if token.is("::") || token.is(".") => expects_operand,
+            TokenKind::Symbol if token.is(")") => closes_operator(before),
+            TokenKind::Symbol => !token.is("]"),
             _ if !expects_operand => is_infix_keyword(before, token),
             _ if ends_with(before, &["extract", "("]) => false,
             _ if starts_with(after, &["("]) || starts_with(after, &["."]) || starts_with(after, &["=", ">"]) => true,
@@ -113,7 +113,7 @@ fn is_infix_keyword(before: &[Token], token: &Token) -> bool {
 /// Whether a word in the place of an operand only introduces that operand.
 fn is_prefix_keyword(before: &[Token], token: &Token) -> bool {
     let in_trim = || before.iter().rev().take(3).any(|token| token.is("trim"));
-    token.kind == Kind::Word
+    token.kind == TokenKind::Word
         && match token.text.as_str() {
             "not" | "case" | "array" => true,
             "when" => ends_with(before, &["case"]),
@@ -126,7 +126,7 @@ fn is_prefix_keyword(before: &[Token], token: &Token) -> bool {
 /// Whether the tokens after a name show that it starts a literal, as in `timestamp with time zone '…'`.
 fn continues_typed_literal(after: &[Token]) -> bool {
     after.first().is_some_and(|next| {
-        next.kind == Kind::Literal || ["with", "without", "precision", "varying"].iter().any(|word| next.is(word))
+        next.kind == TokenKind::Literal || ["with", "without", "precision", "varying"].iter().any(|word| next.is(word))
     })
 }
 

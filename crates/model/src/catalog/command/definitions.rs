@@ -57,7 +57,8 @@ pub enum NewFragmentation {
     /// No clause. The table is hash-fragmented on its primary key (or hidden key) across the sites.
     Default,
     /// A single fragment with a replica on every site in `sites` (`WITH (sites = …, replication = 'all')`).
-    Copies,
+    #[serde(rename = "Copies")]
+    Replicated,
     /// PARTITION BY LIST (column). Fragments are declared with PARTITION OF.
     List(String),
     /// PARTITION BY RANGE (columns). Fragments are declared with PARTITION OF.

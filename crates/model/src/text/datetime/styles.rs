@@ -125,16 +125,16 @@ pub(super) fn write(style: DateStyle, days: i64, micros: Option<i64>, zone: &str
             write_year(out);
         }
         (form, micros) => {
-            let between = match form {
+            let separator = match form {
                 DateForm::German => b'.',
                 DateForm::Postgres => b'-',
                 DateForm::Iso | DateForm::Sql => b'/',
             };
             let (first, second) = if day_first { (day, month) } else { (month, day) };
             write_two_digits(first, out);
-            out.push(between);
+            out.push(separator);
             write_two_digits(second, out);
-            out.push(between);
+            out.push(separator);
             write_year(out);
             if let Some(micros) = micros {
                 out.push(b' ');

@@ -4,7 +4,7 @@ use super::super::utf8;
 use super::*;
 use proptest::prelude::*;
 
-fn written(write: impl Fn(&mut Vec<u8>)) -> String {
+fn capture_output(write: impl Fn(&mut Vec<u8>)) -> String {
     let mut out = Vec::new();
     write(&mut out);
     utf8(out)
@@ -12,7 +12,7 @@ fn written(write: impl Fn(&mut Vec<u8>)) -> String {
 
 #[test]
 fn dates() {
-    for (text, want) in [
+    for (text, expected) in [
         ("1970-01-01", "1970-01-01"),
         ("2013-2-3", "2013-02-03"),
         ("20130203", "2013-02-03"),
@@ -28,8 +28,8 @@ fn dates() {
         ("epoch", "1970-01-01"),
     ] {
         assert_eq!(
-            parse_date(text, &Zone::UTC).map(|d| written(|o| write_date(d, &Zone::UTC, o))).ok().as_deref(),
-            Some(want),
+            parse_date(text, &Zone::UTC).map(|d| capture_output(|o| write_date(d, &Zone::UTC, o))).ok().as_deref(),
+            Some(expected),
             "{text}"
         );
     }
@@ -51,7 +51,7 @@ fn dates() {
 
 #[test]
 fn timestamps() {
-    for (text, want) in [
+    for (text, expected) in [
         ("2013-01-02 03:04:05", "2013-01-02 03:04:05+00"),
         ("2013-01-02T03:04:05.678900Z", "2013-01-02 03:04:05.6789+00"),
         ("2013-01-02 03:04:05+02", "2013-01-02 01:04:05+00"),
@@ -64,8 +64,9 @@ fn timestamps() {
         ("0001-01-01 00:00:00 BC", "0001-01-01 00:00:00+00 BC"),
         ("2013-01-02", "2013-01-02 00:00:00+00"),
     ] {
-        let got = parse_timestamptz(text, &Zone::UTC).map(|t| written(|o| write_timestamptz(t, &Zone::UTC, o)));
-        assert_eq!(got.as_deref().ok(), Some(want), "{text}");
+        let actual =
+            parse_timestamptz(text, &Zone::UTC).map(|t| capture_output(|o| write_timestamptz(t, &Zone::UTC, o)));
+        assert_eq!(actual.as_deref().ok(), Some(expected), "{text}");
     }
     assert_eq!(
         parse_timestamp("2013-01-02 03:04:05+02", &Zone::UTC).ok(),
@@ -86,7 +87,10 @@ fn timestamps() {
 #[test]
 fn times() {
     assert_eq!(parse_time("24:00:00").ok(), Some(MICROS_PER_DAY));
-    assert_eq!(parse_time("04:05:06.7").map(|t| written(|o| write_time(t, o))).ok().as_deref(), Some("04:05:06.7"));
+    assert_eq!(
+        parse_time("04:05:06.7").map(|t| capture_output(|o| write_time(t, o))).ok().as_deref(),
+        Some("04:05:06.7")
+    );
     assert!(parse_time("24:00:01").is_err());
     assert!(parse_time("2013-01-01").is_err());
 }
@@ -111,23 +115,23 @@ fn styles() {
     ] {
         let zone = style(dates);
         assert_eq!(zone.dates().to_string(), dates);
-        let got = parse_date(text, &zone).map(|d| written(|o| write_date(d, &zone, o)));
-        assert_eq!(got.as_deref().ok(), Some(date), "{dates}: {text}");
-        let got = parse_timestamp(text, &zone).map(|t| written(|o| write_timestamp(t, &zone, o)));
-        assert_eq!(got.as_deref().ok(), Some(timestamp), "{dates}: {text}");
+        let actual = parse_date(text, &zone).map(|d| capture_output(|o| write_date(d, &zone, o)));
+        assert_eq!(actual.as_deref().ok(), Some(date), "{dates}: {text}");
+        let actual = parse_timestamp(text, &zone).map(|t| capture_output(|o| write_timestamp(t, &zone, o)));
+        assert_eq!(actual.as_deref().ok(), Some(timestamp), "{dates}: {text}");
     }
     let kind = parse_date("13/02/2003", &Zone::UTC).map_err(|e| e.kind());
     assert_eq!(kind, Err(ErrorKind::DatetimeOverflow));
-    let shown = |text: &str| DateStyle::default().set(text).map(|style| style.to_string());
-    assert_eq!(shown("german").as_deref(), Some("German, DMY"));
-    assert_eq!(shown("European").as_deref(), Some("ISO, DMY"));
-    assert_eq!((shown("dmy, ymd"), shown("Klingon"), shown("")), (None, None, None));
+    let normalize = |text: &str| DateStyle::default().set(text).map(|style| style.to_string());
+    assert_eq!(normalize("german").as_deref(), Some("German, DMY"));
+    assert_eq!(normalize("European").as_deref(), Some("ISO, DMY"));
+    assert_eq!((normalize("dmy, ymd"), normalize("Klingon"), normalize("")), (None, None, None));
 }
 
 proptest! {
     #[test]
     fn dates_round_trip(days in *DATES.start() as i32..=2_145_000_000) {
-        let text = written(|o| write_date(days, &Zone::UTC, o));
+        let text = capture_output(|o| write_date(days, &Zone::UTC, o));
         prop_assert_eq!(parse_date(&text, &Zone::UTC).ok(), Some(days), "{}", text);
         let (y, m, d) = civil_from_days(i64::from(days));
         prop_assert_eq!(days_from_civil(y, m, d), i64::from(days));
@@ -135,21 +139,21 @@ proptest! {
 
     #[test]
     fn timestamps_round_trip(micros in TIMESTAMPS) {
-        let text = written(|o| write_timestamptz(micros, &Zone::UTC, o));
+        let text = capture_output(|o| write_timestamptz(micros, &Zone::UTC, o));
         prop_assert_eq!(parse_timestamptz(&text, &Zone::UTC).ok(), Some(micros), "{}", text);
         for style in ["SQL, MDY", "SQL, DMY", "Postgres, MDY", "Postgres, DMY", "German"] {
             let zone = Zone::UTC.with_dates(DateStyle::default().set(style).unwrap_or_default());
-            let text = written(|o| write_timestamptz(micros, &zone, o));
+            let text = capture_output(|o| write_timestamptz(micros, &zone, o));
             prop_assert_eq!(parse_timestamptz(&text, &zone).ok(), Some(micros), "{}", text);
         }
     }
 
     #[test]
-    fn parsing_and_formatting_never_panic(text in ".{0,40}", close in "[-+0-9:./ TZabcjpmn,]{0,30}", days: i32, micros: i64) {
-        for t in [&text, &close] {
+    fn parsing_and_formatting_never_panic(text in ".{0,40}", almost_valid in "[-+0-9:./ TZabcjpmn,]{0,30}", days: i32, micros: i64) {
+        for t in [&text, &almost_valid] {
             let _ = (parse_date(t, &Zone::UTC), parse_time(t), parse_timestamp(t, &Zone::UTC), parse_timestamptz(t, &Zone::UTC));
         }
-        written(|o| write_date(days, &Zone::UTC, o));
-        written(|o| { write_time(micros, o); write_timestamp(micros, &Zone::UTC, o); });
+        capture_output(|o| write_date(days, &Zone::UTC, o));
+        capture_output(|o| { write_time(micros, o); write_timestamp(micros, &Zone::UTC, o); });
     }
 }

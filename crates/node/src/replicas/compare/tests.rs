@@ -36,7 +36,7 @@ fn table() -> Table {
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: Default::default(),
-        splitting: Default::default(),
+        repartitioning: Default::default(),
     }
 }
 
@@ -53,8 +53,8 @@ fn run(text: &str) -> RowRun {
 }
 
 /// Compares two runs and formats the result as `differing keys; end; rows`.
-fn format_diff(serving: &str, building: &str) -> String {
-    match compare(&table(), &run(serving), &run(building)) {
+fn format_diff(source: &str, target: &str) -> String {
+    match compare(&table(), &run(source), &run(target)) {
         Ok(chunk) => {
             let key = |key: &Key| key[0].as_i64().map_or_else(String::new, |k| k.to_string());
             let differing: Vec<String> = chunk.differing.iter().map(key).collect();
@@ -66,7 +66,7 @@ fn format_diff(serving: &str, building: &str) -> String {
 
 #[test]
 fn compares_runs_over_their_common_range() {
-    for (serving, building, expected) in [
+    for (source, target, expected) in [
         ("", "", "; all; 0"),
         ("1=1 2=2 3=3", "1=1 2=2 3=3", "; all; 3"),
         // Missing, different and extra rows.
@@ -87,12 +87,12 @@ fn compares_runs_over_their_common_range() {
         ("2=2 1=1", "", "a site returned rows of table \"t\" out of order"),
         ("", "1=1 1=2", "a site returned rows of table \"t\" out of order"),
     ] {
-        assert_eq!(format_diff(serving, building), expected, "[{serving}] and [{building}]");
+        assert_eq!(format_diff(source, target), expected, "[{source}] and [{target}]");
     }
 }
 
 #[test]
-fn computes_change_from_current_to_wanted_row() {
+fn computes_change_from_current_to_desired_row() {
     let (a, b) = (row("1=1"), row("1=2"));
     assert_eq!(row_change(None, None), None);
     assert_eq!(row_change(None, Some(a.clone())), Some(RowChange::Insert(a.clone())));
@@ -104,23 +104,23 @@ fn computes_change_from_current_to_wanted_row() {
 #[test]
 fn changes_produce_one_image_per_key() {
     let update = |old: &str, new: &str| RowChange::Update { old: row(old), new: row(new) };
-    let shown = |changes| -> Vec<String> {
-        let show = |image: &AfterImage| {
+    let format_images = |changes| -> Vec<String> {
+        let format_image = |image: &AfterImage| {
             let row = image.row.as_ref().map_or("gone".into(), |row| format!("{:?}", row[1]));
             format!("{}: {row}", image.key[0].as_i64().unwrap_or_default())
         };
-        after_images(&table(), changes).iter().map(show).collect()
+        after_images(&table(), changes).iter().map(format_image).collect()
     };
     assert_eq!(
-        shown(vec![RowChange::Insert(row("1=1")), RowChange::Delete(row("0=0"))]),
+        format_images(vec![RowChange::Insert(row("1=1")), RowChange::Delete(row("0=0"))]),
         ["0: gone", "1: Float8(1.0)"]
     );
     // Two rows swap keys, and a third gets a new key.
     assert_eq!(
-        shown(vec![update("1=1", "2=1"), update("2=2", "1=2"), update("3=3", "4=3")]),
+        format_images(vec![update("1=1", "2=1"), update("2=2", "1=2"), update("3=3", "4=3")]),
         ["1: Float8(2.0)", "2: Float8(1.0)", "3: gone", "4: Float8(3.0)"]
     );
-    assert_eq!(shown(vec![RowChange::Delete(row("1=1")), RowChange::Insert(row("1=5"))]), ["1: Float8(5.0)"]);
+    assert_eq!(format_images(vec![RowChange::Delete(row("1=1")), RowChange::Insert(row("1=5"))]), ["1: Float8(5.0)"]);
 }
 
 #[test]
@@ -131,7 +131,10 @@ fn checkpoint_advances_from_copy_to_verify() {
     checkpoint.advance(chunk(Some(10), 10, 10));
     assert_eq!((checkpoint.pass, checkpoint.rows, checkpoint.written), (Pass::Copy, 10, 10));
     checkpoint.advance(chunk(None, 5, 4));
-    assert_eq!((checkpoint.pass, checkpoint.rows, checkpoint.written, &checkpoint.after), (Pass::Verify, 0, 14, &None));
+    assert_eq!(
+        (checkpoint.pass, checkpoint.rows, checkpoint.written, &checkpoint.last_key),
+        (Pass::Verify, 0, 14, &None)
+    );
     checkpoint.advance(chunk(Some(15), 15, 0));
     assert_eq!((checkpoint.pass, checkpoint.rows), (Pass::Verify, 15));
     checkpoint.advance(chunk(None, 0, 0));

@@ -24,7 +24,7 @@ fn spread(keys: Vec<i64>, per_second: f64) -> Demand {
 }
 
 impl Simulation {
-    fn of(fragmentation: NewFragmentation, fragments: Option<u32>) -> Simulation {
+    fn new(fragmentation: NewFragmentation, fragments: Option<u32>) -> Simulation {
         let (name, ty) = ("k".to_owned(), SqlType::Int8);
         let column =
             NewColumn { name, ty, not_null: true, default: None, missing: Value::Null, identity: None, merge: None };
@@ -35,11 +35,11 @@ impl Simulation {
     }
 
     fn hashed(fragments: u32) -> Simulation {
-        Simulation::of(NewFragmentation::Hash(vec!["k".into()]), Some(fragments))
+        Simulation::new(NewFragmentation::Hash(vec!["k".into()]), Some(fragments))
     }
 
     fn ranged() -> Simulation {
-        let mut sim = Simulation::of(NewFragmentation::Range(vec!["k".into()]), None);
+        let mut sim = Simulation::new(NewFragmentation::Range(vec!["k".into()]), None);
         let bounds = FragmentBounds::Range { from: vec![RangeBound::Min], to: vec![RangeBound::Max] };
         let fragment = NewFragment { name: "t_all".into(), bounds, sites: vec![], adopted: None };
         sim.apply(CatalogCommand::CreateFragment { table: "t".into(), fragment });
@@ -50,9 +50,9 @@ impl Simulation {
         self.catalog = self.catalog.apply(&command).expect("the policy makes only valid decisions");
     }
 
-    fn reshape(&mut self, reshape: RepartitionOp, by_load: bool) {
-        for step in [RepartitionStep::Begin { reshape, by_load, down: vec![] }, RepartitionStep::Switch] {
-            self.apply(CatalogCommand::Succession { table: "t".into(), step });
+    fn repartition(&mut self, operation: RepartitionOp, by_load: bool) {
+        for step in [RepartitionStep::Begin { operation, by_load, down_sites: vec![] }, RepartitionStep::Switch] {
+            self.apply(CatalogCommand::Repartition { table: "t".into(), step });
         }
     }
 
@@ -60,42 +60,45 @@ impl Simulation {
         self.catalog.table("t").expect("the table was created").clone()
     }
 
-    fn place(&self, key: i64) -> usize {
+    fn fragment_index_of(&self, key: i64) -> usize {
         self.table().place_key(&[&Value::Int8(key)]).expect("every key has a fragment")
     }
 
     /// Returns a load of which 90% is on the keys of the first fragment.
     fn skewed(&self, per_second: f64) -> Demand {
-        let (first, others): (Vec<i64>, Vec<i64>) = (0..4000).partition(|key| self.place(*key) == 0);
+        let (first, others): (Vec<i64>, Vec<i64>) = (0..4000).partition(|key| self.fragment_index_of(*key) == 0);
         [spread(first, 0.9 * per_second), spread(others, 0.1 * per_second)].concat()
     }
 
     /// Runs the policy for `seconds`, and returns each decision with the second in which it was made.
     fn run(&mut self, seconds: u64, demand: &Demand) -> Vec<(u64, Decision)> {
-        let (mut decided, mut loads) = (vec![], self.loads(demand));
+        let (mut decisions, mut loads) = (vec![], self.loads(demand));
         for second in 0..seconds {
             self.seconds += 1;
             let table = self.table();
             let Some(decision) = self.policy.step(Duration::from_secs(self.seconds), &table, &loads) else { continue };
-            let name = |at: usize| table.fragments[at].name.clone();
-            let reshape = match decision {
-                Decision::Split(at) => {
-                    let is_range = matches!(table.fragments[at].bounds, FragmentBounds::Range { .. });
-                    RepartitionOp::Split { fragment: name(at), at: loads[at].median_key().filter(|_| is_range) }
+            let name = |fragment_index: usize| table.fragments[fragment_index].name.clone();
+            let operation = match decision {
+                Decision::Split(fragment_index) => {
+                    let is_range = matches!(table.fragments[fragment_index].bounds, FragmentBounds::Range { .. });
+                    RepartitionOp::Split {
+                        fragment: name(fragment_index),
+                        at: loads[fragment_index].median_key().filter(|_| is_range),
+                    }
                 }
                 Decision::Merge(a, b) => RepartitionOp::Merge(name(a), name(b)),
             };
-            self.reshape(reshape, true);
+            self.repartition(operation, true);
             loads = self.loads(demand);
-            decided.push((second, decision));
+            decisions.push((second, decision));
         }
-        decided
+        decisions
     }
 
     fn loads(&self, demand: &Demand) -> Vec<Load> {
         let mut loads = vec![Load::default(); self.table().fragments.len()];
         for (key, per_second) in demand {
-            let load = &mut loads[self.place(*key)];
+            let load = &mut loads[self.fragment_index_of(*key)];
             load.per_second += per_second;
             load.sample.push((vec![Value::Int8(*key)], *per_second));
         }
@@ -117,7 +120,7 @@ fn splits_hot_fragment_and_merges_it_when_load_ends() {
     assert_eq!((merges[0].0, merges.len()), (MERGE_DELAY.as_secs(), splits.len()), "{merges:?}");
     let shape = |table: &Table| table.fragments.iter().map(|f| (f.name.clone(), f.bounds.clone())).collect::<Vec<_>>();
     assert_eq!(shape(&sim.table()), shape(&before));
-    assert_eq!(sim.table().splitting.by_load, []);
+    assert_eq!(sim.table().repartitioning.by_load, []);
 }
 
 #[test]
@@ -146,7 +149,7 @@ fn load_fluctuating_around_threshold_causes_no_merge() {
 #[test]
 fn does_not_merge_declared_or_manually_split_fragments() {
     let mut sim = Simulation::hashed(4);
-    sim.reshape(RepartitionOp::Split { fragment: "t_1".into(), at: None }, false);
+    sim.repartition(RepartitionOp::Split { fragment: "t_1".into(), at: None }, false);
     assert_eq!(sim.run(1000, &vec![]), []);
 }
 
@@ -156,7 +159,7 @@ fn splits_range_at_load_median_unless_load_ascends() {
     assert_eq!(sim.run(100, &(0..1000).map(|key| (key, 1.0)).collect()), []);
     let demand = [spread((0..900).collect(), 200.0), spread((900..1000).collect(), 800.0)].concat();
     assert_eq!(sim.run(100, &demand), [(0, Decision::Split(0))]);
-    assert_eq!((sim.place(936), sim.place(938)), (0, 1));
+    assert_eq!((sim.fragment_index_of(936), sim.fragment_index_of(938)), (0, 1));
     assert_eq!(sim.run(1000, &vec![]), [(MERGE_DELAY.as_secs(), Decision::Merge(0, 1))]);
 }
 

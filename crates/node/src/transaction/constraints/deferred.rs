@@ -22,14 +22,14 @@ const MAX_DEFERRED_CHECKS: usize = 1_000_000;
 
 /// A transaction's deferred constraint checks.
 #[derive(Default)]
-pub(crate) struct Deferred {
-    modes: Modes,
+pub(crate) struct DeferredState {
+    modes: ConstraintModes,
     violations: Vec<Violation>,
 }
 
 /// The modes set by SET CONSTRAINTS. True means deferred.
 #[derive(Clone, Default)]
-pub(crate) struct Modes {
+pub(crate) struct ConstraintModes {
     all: Option<bool>,
     named: HashMap<(RelationId, String), bool>,
 }
@@ -44,20 +44,20 @@ struct Violation {
 }
 
 /// The deferred state at a savepoint: the modes and the number of recorded violations.
-pub(crate) type DeferredSavepoint = (Modes, usize);
+pub(crate) type DeferredSavepoint = (ConstraintModes, usize);
 
-impl Deferred {
-    pub(crate) fn mark(&self) -> DeferredSavepoint {
+impl DeferredState {
+    pub(crate) fn savepoint(&self) -> DeferredSavepoint {
         (self.modes.clone(), self.violations.len())
     }
 
-    pub(crate) fn return_to(&mut self, (modes, open): DeferredSavepoint) {
+    pub(crate) fn rollback_to(&mut self, (modes, violation_count): DeferredSavepoint) {
         self.modes = modes;
-        self.violations.truncate(open);
+        self.violations.truncate(violation_count);
     }
 }
 
-impl Modes {
+impl ConstraintModes {
     fn is_deferred(&self, child: RelationId, key: &ForeignKey) -> bool {
         let mode = || self.named.get(&(child, key.name.clone())).copied().or(self.all);
         match key.deferral {
@@ -70,7 +70,7 @@ impl Modes {
 
 /// Records and rechecks the violations of deferred foreign keys.
 pub(crate) struct DeferredChecks<'a> {
-    pub(in crate::transaction) deferred_state: &'a Mutex<Deferred>,
+    pub(in crate::transaction) deferred_state: &'a Mutex<DeferredState>,
     pub(in crate::transaction) catalog: CatalogView<'a>,
     pub(in crate::transaction) branches: Branches<'a>,
     pub(in crate::transaction) placement: Placement<'a>,
@@ -97,8 +97,8 @@ impl DeferredChecks<'_> {
             )
             .hint("Insert the referenced rows first."));
         }
-        let open = Violation { child: child.id, key: key.name.clone(), values: values.to_vec(), error };
-        deferred.violations.push(open);
+        let violation = Violation { child: child.id, key: key.name.clone(), values: values.to_vec(), error };
+        deferred.violations.push(violation);
         Ok(())
     }
 
@@ -115,19 +115,19 @@ impl DeferredChecks<'_> {
         // Take a new snapshot, because concurrent commits may have fixed a violation.
         self.statements.begin().await?;
         let definitions = self.catalog.definitions();
-        let mut at = 0;
+        let mut position = 0;
         loop {
             let (child, key, values, error) = {
                 let deferred = self.deferred_state.lock();
-                let Some(open) = deferred.violations.get(at) else { return Ok(()) };
-                (open.child, open.key.clone(), open.values.clone(), open.error.clone())
+                let Some(violation) = deferred.violations.get(position) else { return Ok(()) };
+                (violation.child, violation.key.clone(), violation.values.clone(), violation.error.clone())
             };
-            at += 1;
+            position += 1;
             // Skip constraints that were dropped in the meantime.
             let Some(child) = definitions.tables.get(&child).filter(|child| filter(&(child.id, key.clone()))) else {
                 continue;
             };
-            let Some(key) = child.foreign_keys.iter().find(|one| one.name == key) else { continue };
+            let Some(key) = child.foreign_keys.iter().find(|constraint| constraint.name == key) else { continue };
             let Some(parent) = definitions.tables.get(&key.parent) else { continue };
             if !self.has_parent(parent, key, &values).await? && self.has_child(child, key, &values).await? {
                 return Err(error);
@@ -136,11 +136,11 @@ impl DeferredChecks<'_> {
     }
 
     async fn has_parent(&self, parent: &Arc<Table>, key: &ForeignKey, values: &[Value]) -> Result<bool> {
-        let order = ParentIndex::of(parent, &key.parent_columns)?;
-        let values: Vec<Value> = order.permutation.iter().map(|i| values[*i].clone()).collect();
-        let fragments = self.placement.fragments_of_unique(parent, order.index, &values).await?;
+        let parent_index = ParentIndex::for_columns(parent, &key.parent_columns)?;
+        let values: Vec<Value> = parent_index.permutation.iter().map(|i| values[*i].clone()).collect();
+        let fragments = self.placement.fragments_of_unique(parent, parent_index.index, &values).await?;
         let values: Vec<&Value> = values.iter().collect();
-        Ok(self.placement.locked_parent(parent, order.index, &values, fragments.into_iter()).await?.is_some())
+        Ok(self.placement.locked_parent(parent, parent_index.index, &values, fragments.into_iter()).await?.is_some())
     }
 
     async fn has_child(&self, child: &Arc<Table>, key: &ForeignKey, values: &[Value]) -> Result<bool> {
@@ -171,8 +171,8 @@ impl DeferredChecks<'_> {
         values: &[Value],
     ) -> Result<bool> {
         let positions: Vec<usize> = columns.iter().filter_map(|column| table.position(*column)).collect();
-        for at in fragments {
-            let replica = route::first_replica(table, at)?;
+        for fragment_index in fragments {
+            let replica = route::first_replica(table, fragment_index)?;
             let branch = self.branches.branch_at(replica.site).await?;
             if !super::matching_keys(&*branch, &replica, &positions, columns, values).await?.is_empty() {
                 return Ok(true);
@@ -185,34 +185,34 @@ impl DeferredChecks<'_> {
     pub(crate) async fn set_deferred(&self, names: Option<&[String]>, deferred: bool) -> Result<()> {
         let named = names.map(|names| find_constraints(&self.catalog.definitions(), names)).transpose()?;
         {
-            let Deferred { modes, .. } = &mut *self.deferred_state.lock();
+            let DeferredState { modes, .. } = &mut *self.deferred_state.lock();
             match &named {
-                None => *modes = Modes { all: Some(deferred), named: HashMap::new() },
-                Some(named) => modes.named.extend(named.iter().map(|one| (one.clone(), deferred))),
+                None => *modes = ConstraintModes { all: Some(deferred), named: HashMap::new() },
+                Some(named) => modes.named.extend(named.iter().map(|constraint| (constraint.clone(), deferred))),
             }
         }
         if deferred {
             return Ok(());
         }
         // Switching to IMMEDIATE also runs the checks deferred so far.
-        self.check_deferred(|one| named.as_ref().is_none_or(|named| named.contains(one))).await
+        self.check_deferred(|constraint| named.as_ref().is_none_or(|named| named.contains(constraint))).await
     }
 }
 
 /// Resolves the names of deferrable constraints.
 fn find_constraints(catalog: &Catalog, names: &[String]) -> Result<Vec<(RelationId, String)>> {
-    let mut found = vec![];
+    let mut constraints = vec![];
     for name in names {
-        let before = found.len();
+        let before = constraints.len();
         for table in catalog.tables.values().filter(|table| table.has_constraint(name)) {
             if !table.foreign_keys.iter().any(|key| key.name == *name && key.deferral != Deferral::Never) {
                 return Err(Error::new(ErrorKind::WrongObjectType, format!("constraint \"{name}\" is not deferrable")));
             }
-            found.push((table.id, name.clone()));
+            constraints.push((table.id, name.clone()));
         }
-        if found.len() == before {
+        if constraints.len() == before {
             return Err(Error::new(ErrorKind::UndefinedObject, format!("constraint \"{name}\" does not exist")));
         }
     }
-    Ok(found)
+    Ok(constraints)
 }

@@ -9,7 +9,7 @@ pub(super) mod deferred;
 use super::branches::Branches;
 use super::placement::Placement;
 use crate::context::NodeContext;
-use crate::indexed_catalog::Definitions;
+use crate::indexed_catalog::IndexedCatalog;
 use crate::route;
 use crate::rows::{self, Describe};
 use atoll_model::{ColumnId, Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value};
@@ -25,7 +25,7 @@ const MAX_CONCURRENT_LOOKUPS: usize = 256;
 /// Values to look up for a uniqueness or foreign key check.
 struct Lookup<K> {
     constraint: K,
-    at: usize,
+    fragment_index: usize,
     values: Vec<Value>,
 }
 
@@ -40,29 +40,29 @@ struct GlobalUniqueIndex<'a> {
 /// The checks that a batch of writes to one table requires.
 pub(super) struct PendingChecks<'t> {
     table: &'t Arc<Table>,
-    definitions: &'t Definitions,
+    definitions: &'t IndexedCatalog,
     indexes: Vec<GlobalUniqueIndex<'t>>,
-    references: Vec<Reference>,
+    references: Vec<ForeignKeyReference>,
     unique_values: Vec<Lookup<usize>>,
     parent_keys: Vec<Lookup<usize>>,
 }
 
 impl<'t> PendingChecks<'t> {
-    pub(super) fn new(table: &'t Arc<Table>, definitions: &'t Definitions) -> Result<Self> {
+    pub(super) fn new(table: &'t Arc<Table>, definitions: &'t IndexedCatalog) -> Result<Self> {
         let (indexes, references) = (global_unique_indexes(table), foreign_key_references(table, definitions)?);
         Ok(PendingChecks { table, definitions, indexes, references, unique_values: vec![], parent_keys: vec![] })
     }
 
     /// Adds the checks for a row that is written to the fragment at `fragment_index`.
-    pub(super) fn add(&mut self, old: Option<&Row>, new: &Row, at: usize) {
+    pub(super) fn add(&mut self, old: Option<&Row>, new: &Row, fragment_index: usize) {
         for (constraint, index) in self.indexes.iter().enumerate() {
             if let Some(values) = changed_values(old, new, &index.positions) {
-                self.unique_values.push(Lookup { constraint, at, values });
+                self.unique_values.push(Lookup { constraint, fragment_index, values });
             }
         }
         for (constraint, reference) in self.references.iter().enumerate() {
             if let Some(values) = changed_values(old, new, &reference.child_positions) {
-                self.parent_keys.push(Lookup { constraint, at, values });
+                self.parent_keys.push(Lookup { constraint, fragment_index, values });
             }
         }
     }
@@ -102,25 +102,25 @@ impl ConstraintChecker<'_> {
     async fn check_parent(
         &self,
         table: &Table,
-        reference: &Reference,
+        reference: &ForeignKeyReference,
         lookup: &Lookup<usize>,
-        definitions: &Definitions,
+        definitions: &IndexedCatalog,
     ) -> Result<()> {
-        let (parent, order) = (&reference.parent, &reference.order);
-        let values: Vec<Value> = order.permutation.iter().map(|i| lookup.values[*i].clone()).collect();
-        let fragments = if definitions.is_co_located_key(table, reference.key) {
-            vec![lookup.at]
+        let (parent, parent_index) = (&reference.parent, &reference.parent_index);
+        let values: Vec<Value> = parent_index.permutation.iter().map(|i| lookup.values[*i].clone()).collect();
+        let fragments = if definitions.is_co_located_key(table, reference.foreign_key_index) {
+            vec![lookup.fragment_index]
         } else {
-            self.placement.fragments_of_unique(parent, order.index, &values).await?
+            self.placement.fragments_of_unique(parent, parent_index.index, &values).await?
         };
-        let key = &table.foreign_keys[reference.key];
+        let key = &table.foreign_keys[reference.foreign_key_index];
         let values: Vec<&Value> = values.iter().collect();
         if !self.deferred.is_parent_pending(table, key, parent, &lookup.values, &fragments).await?
-            && self.placement.locked_parent(parent, order.index, &values, fragments.into_iter()).await?.is_some()
+            && self.placement.locked_parent(parent, parent_index.index, &values, fragments.into_iter()).await?.is_some()
         {
             return Ok(());
         }
-        let missing = missing_parent(table, &key.name, &key.columns, &lookup.values, parent);
+        let missing = missing_parent_error(table, &key.name, &key.columns, &lookup.values, parent);
         self.deferred.report_violation(table, key, &lookup.values, missing)
     }
 
@@ -133,17 +133,28 @@ impl ConstraintChecker<'_> {
     async fn check_global_uniqueness(
         &self,
         table: &Arc<Table>,
-        orders: &[GlobalUniqueIndex<'_>],
+        indexes: &[GlobalUniqueIndex<'_>],
         values: &[Lookup<usize>],
     ) -> Result<()> {
         for chunk in values.chunks(self.lookup_concurrency()) {
-            if let [x] = chunk {
-                self.check_absent_from_other_fragments(table, &orders[x.constraint], x.at, &x.values).await?;
+            if let [lookup] = chunk {
+                self.check_absent_from_other_fragments(
+                    table,
+                    &indexes[lookup.constraint],
+                    lookup.fragment_index,
+                    &lookup.values,
+                )
+                .await?;
                 continue;
             }
-            let checks = chunk
-                .iter()
-                .map(|x| self.check_absent_from_other_fragments(table, &orders[x.constraint], x.at, &x.values));
+            let checks = chunk.iter().map(|lookup| {
+                self.check_absent_from_other_fragments(
+                    table,
+                    &indexes[lookup.constraint],
+                    lookup.fragment_index,
+                    &lookup.values,
+                )
+            });
             // Run all lookups to completion even if one fails, so that none is cancelled midway.
             join_all(checks).await.into_iter().collect::<Result<()>>()?;
         }
@@ -154,20 +165,20 @@ impl ConstraintChecker<'_> {
     async fn check_absent_from_other_fragments(
         &self,
         table: &Arc<Table>,
-        order: &GlobalUniqueIndex<'_>,
-        at: usize,
+        unique_index: &GlobalUniqueIndex<'_>,
+        fragment_index: usize,
         values: &[Value],
     ) -> Result<()> {
-        for other in (0..table.fragments.len()).filter(|other| *other != at) {
+        for other in (0..table.fragments.len()).filter(|other| *other != fragment_index) {
             let replica = route::first_replica(table, other)?;
             let branch = self.branches.branch_at(replica.site).await?;
-            if branch.find_unique(&replica, order.index, values, LockMode::Exclusive).await?.is_some() {
+            if branch.find_unique(&replica, unique_index.index, values, LockMode::Exclusive).await?.is_some() {
                 return Err(Error::new(
                     ErrorKind::UniqueViolation,
-                    format!("duplicate key value violates unique constraint \"{}\"", order.name),
+                    format!("duplicate key value violates unique constraint \"{}\"", unique_index.name),
                 )
-                .detail(format!("Key {} already exists.", table.describe(order.columns, values)))
-                .constraint(order.name)
+                .detail(format!("Key {} already exists.", table.describe(unique_index.columns, values)))
+                .constraint(unique_index.name)
                 .table(&table.name));
             }
         }
@@ -176,24 +187,24 @@ impl ConstraintChecker<'_> {
 }
 
 /// A foreign key of the table being written, prepared for lookups.
-struct Reference {
+struct ForeignKeyReference {
     /// Position in `Table::foreign_keys`.
-    key: usize,
+    foreign_key_index: usize,
     child_positions: Vec<usize>,
     parent: Arc<Table>,
-    order: ParentIndex,
+    parent_index: ParentIndex,
 }
 
-fn foreign_key_references(table: &Table, definitions: &Definitions) -> Result<Vec<Reference>> {
-    let reference = |(at, key): (usize, &atoll_model::ForeignKey)| {
+fn foreign_key_references(table: &Table, definitions: &IndexedCatalog) -> Result<Vec<ForeignKeyReference>> {
+    let reference = |(position, key): (usize, &atoll_model::ForeignKey)| {
         let parent = definitions
             .tables
             .get(&key.parent)
             .cloned()
             .ok_or_else(|| Error::internal(format!("the parent of foreign key \"{}\" is missing", key.name)))?;
-        let order = ParentIndex::of(&parent, &key.parent_columns)?;
+        let parent_index = ParentIndex::for_columns(&parent, &key.parent_columns)?;
         let child_positions = key.columns.iter().filter_map(|c| table.position(*c)).collect();
-        Ok(Reference { key: at, child_positions, parent, order })
+        Ok(ForeignKeyReference { foreign_key_index: position, child_positions, parent, parent_index })
     };
     table.foreign_keys.iter().enumerate().map(reference).collect()
 }
@@ -207,7 +218,7 @@ fn global_unique_indexes(table: &Table) -> Vec<GlobalUniqueIndex<'_>> {
         table.indexes.iter().filter(|i| i.unique).map(|i| (Some(i.id), i.name.as_str(), i.columns.as_slice()));
     key.into_iter()
         .chain(indexes)
-        .filter(|(_, _, columns)| !table.confines_to_fragment(columns))
+        .filter(|(_, _, columns)| !table.is_fragment_local(columns))
         .map(|(index, name, columns)| GlobalUniqueIndex {
             index,
             name,
@@ -236,12 +247,12 @@ pub(super) struct ParentIndex {
 }
 
 impl ParentIndex {
-    pub(super) fn of(parent: &Table, columns: &[ColumnId]) -> Result<Self> {
-        let permuted = |order: &[ColumnId]| -> Option<Vec<usize>> {
-            if order.len() != columns.len() {
+    pub(super) fn for_columns(parent: &Table, columns: &[ColumnId]) -> Result<Self> {
+        let permuted = |index_columns: &[ColumnId]| -> Option<Vec<usize>> {
+            if index_columns.len() != columns.len() {
                 return None;
             }
-            order.iter().map(|c| columns.iter().position(|x| x == c)).collect()
+            index_columns.iter().map(|c| columns.iter().position(|x| x == c)).collect()
         };
         if !parent.has_hidden_key()
             && let Some(permutation) = permuted(&parent.key)
@@ -263,7 +274,7 @@ impl ParentIndex {
 }
 
 /// Returns the error for a child row without a parent (23503).
-pub(super) fn missing_parent(
+pub(super) fn missing_parent_error(
     child: &Table,
     name: &str,
     columns: &[ColumnId],
@@ -291,8 +302,8 @@ pub(super) async fn matching_keys(
     values: &[Value],
 ) -> Result<Vec<Vec<Value>>> {
     let table = &replica.table;
-    let prefix = |order: &[ColumnId]| -> Option<Vec<Value>> {
-        let first = order.get(..columns.len())?;
+    let prefix = |index_columns: &[ColumnId]| -> Option<Vec<Value>> {
+        let first = index_columns.get(..columns.len())?;
         first.iter().map(|c| columns.iter().position(|x| x == c).map(|i| values[i].clone())).collect()
     };
     let (index, range) = match prefix(&table.key) {
@@ -304,19 +315,25 @@ pub(super) async fn matching_keys(
             .unwrap_or((None, KeyRange::ALL)),
     };
     let key = table.key_positions();
-    let wanted: Vec<usize> = key.iter().chain(positions).copied().collect();
-    let types: Vec<&SqlType> = wanted.iter().map(|p| &table.columns[*p].ty).collect();
-    let request =
-        ScanRequest { columns: wanted.clone(), index, range, reverse: false, limit: None, batch_size: SCAN_BATCH_ROWS };
+    let scan_positions: Vec<usize> = key.iter().chain(positions).copied().collect();
+    let types: Vec<&SqlType> = scan_positions.iter().map(|p| &table.columns[*p].ty).collect();
+    let request = ScanRequest {
+        columns: scan_positions.clone(),
+        index,
+        range,
+        reverse: false,
+        limit: None,
+        batch_size: SCAN_BATCH_ROWS,
+    };
     let mut batches = branch.scan(replica, request)?;
-    let mut found = vec![];
+    let mut keys = vec![];
     while let Some(batch) = batches.try_next().await? {
         for mut row in rows::from_batch(&batch, &types)? {
             let rest = row.split_off(key.len());
             if rest.iter().zip(values).all(|(a, b)| a.matches(b)) {
-                found.push(row);
+                keys.push(row);
             }
         }
     }
-    Ok(found)
+    Ok(keys)
 }

@@ -5,7 +5,7 @@
 //! site does not lock them out.
 
 use super::storage::StorageChange;
-use crate::indexed_catalog::Definitions;
+use crate::indexed_catalog::IndexedCatalog;
 use crate::misplaced::find_misplaced;
 use crate::route;
 use crate::rows::{Describe, compare_keys};
@@ -30,7 +30,7 @@ impl Adoption<'_> {
     /// truncates.
     pub(super) async fn process_adopted_replicas(
         &self,
-        before: &Definitions,
+        previous: &IndexedCatalog,
         next: &Arc<Catalog>,
         command: &CatalogCommand,
     ) -> Result<()> {
@@ -38,23 +38,23 @@ impl Adoption<'_> {
             return self.clear_adopted(next, tables).await;
         }
         for (id, table) in &next.tables {
-            let old = before.tables.get(id);
+            let old = previous.tables.get(id);
             if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
                 continue;
             }
-            for (at, fragment) in table.fragments.iter().enumerate() {
+            for (fragment_index, fragment) in table.fragments.iter().enumerate() {
                 if old.is_some_and(|old| old.fragments.iter().any(|f| f.id == fragment.id)) {
                     continue;
                 }
                 for site in fragment.adopted.keys() {
-                    let replica = route::replica(table, at, *site)?;
+                    let replica = route::replica(table, fragment_index, *site)?;
                     let branch = self.branches.branch_at(*site).await?;
                     // In `ReadCommitted`, take a new snapshot to see the latest commits.
                     branch.begin_statement();
-                    if let Some(found) = find_misplaced(&replica, &*branch, None).await? {
-                        return Err(misplaced_rows_error(table, at, &found));
+                    if let Some(misplaced) = find_misplaced(&replica, &*branch, None).await? {
+                        return Err(misplaced_rows_error(table, fragment_index, &misplaced));
                     }
-                    self.check_unique_against_other_fragments(table, at).await?;
+                    self.check_unique_against_other_fragments(table, fragment_index).await?;
                 }
             }
         }
@@ -63,10 +63,10 @@ impl Adoption<'_> {
 
     async fn clear_adopted(&self, catalog: &Catalog, tables: &[String]) -> Result<()> {
         for table in tables.iter().filter_map(|name| catalog.table(name)) {
-            for (at, fragment) in table.fragments.iter().enumerate() {
+            for (fragment_index, fragment) in table.fragments.iter().enumerate() {
                 self.usage.record_write(fragment);
                 for site in fragment.adopted.keys() {
-                    self.branches.branch_at(*site).await?.clear(&route::replica(table, at, *site)?).await?;
+                    self.branches.branch_at(*site).await?.clear(&route::replica(table, fragment_index, *site)?).await?;
                 }
             }
         }
@@ -74,15 +74,15 @@ impl Adoption<'_> {
     }
 
     /// Checks that none of a fragment's unique values exists in another fragment of the table.
-    async fn check_unique_against_other_fragments(&self, table: &Arc<Table>, at: usize) -> Result<()> {
+    async fn check_unique_against_other_fragments(&self, table: &Arc<Table>, fragment_index: usize) -> Result<()> {
         let key = table.primary_key.as_deref().map(|name| (None, name, &table.key));
         let indexes = table.indexes.iter().filter(|i| i.unique).map(|i| (Some(i.id), i.name.as_str(), &i.columns));
         for (index, name, columns) in key.into_iter().chain(indexes) {
-            if table.confines_to_fragment(columns) {
+            if table.is_fragment_local(columns) {
                 continue;
             }
-            for other in (0..table.fragments.len()).filter(|other| *other != at) {
-                if let Some(values) = self.common_value(table, index, columns, [at, other]).await? {
+            for other in (0..table.fragments.len()).filter(|other| *other != fragment_index) {
+                if let Some(values) = self.common_value(table, index, columns, [fragment_index, other]).await? {
                     return Err(Error::new(
                         ErrorKind::UniqueViolation,
                         format!("duplicate key value violates unique constraint \"{name}\""),
@@ -134,17 +134,17 @@ impl Adoption<'_> {
     }
 }
 
-fn misplaced_rows_error(table: &Table, at: usize, found: &Misplaced) -> Error {
-    let fragment = &table.fragments[at];
+fn misplaced_rows_error(table: &Table, fragment_index: usize, misplaced: &Misplaced) -> Error {
+    let fragment = &table.fragments[fragment_index];
     let columns = |positions: &[usize]| -> Vec<ColumnId> { positions.iter().map(|p| table.columns[*p].id).collect() };
-    let key = table.describe(&table.key, &found.key);
-    let place = table.describe(&columns(&table.fragmentation_positions()), &found.place);
-    let (rows, do_not, them) = if found.rows == 1 { ("row", "does not", "it") } else { ("rows", "do not", "them") };
+    let key = table.describe(&table.key, &misplaced.key);
+    let fragmentation_key = table.describe(&columns(&table.fragmentation_positions()), &misplaced.fragmentation_key);
+    let (rows, do_not, them) = if misplaced.rows == 1 { ("row", "does not", "it") } else { ("rows", "do not", "them") };
     Error::new(
         ErrorKind::CheckViolation,
-        format!("{} {rows} of the adopted table {do_not} belong to fragment \"{}\"", found.rows, fragment.name),
+        format!("{} {rows} of the adopted table {do_not} belong to fragment \"{}\"", misplaced.rows, fragment.name),
     )
-    .detail(format!("One such row has key {key} and {place}."))
+    .detail(format!("One such row has key {key} and {fragmentation_key}."))
     .hint(format!("Move {them} in the site's database, or declare different bounds."))
     .table(&table.name)
 }

@@ -33,20 +33,25 @@ impl GroupChange<'_> {
         if self.catalog.holds_catalog_lock() || missing(&self.node.catalog.current.load())?.0.is_empty() {
             return Ok(());
         }
-        let own = Txn::begin(self.node, BranchOptions { isolation: Isolation::ReadCommitted, ..*self.options });
-        own.locks().lock_catalog().await?;
-        let (groups, command) = missing(&own.catalog())?;
+        let group_txn = Txn::begin(self.node, BranchOptions { isolation: Isolation::ReadCommitted, ..*self.options });
+        group_txn.locker().lock_catalog().await?;
+        let (groups, command) = missing(&group_txn.catalog())?;
         for group in groups {
-            own.apply(group).await?;
+            group_txn.apply(group).await?;
         }
         // Validate the command first, so that no group is created for an invalid table.
-        own.catalog().apply(&command)?;
-        own.commit().await.map(drop)
+        group_txn.catalog().apply(&command)?;
+        group_txn.commit().await.map(drop)
     }
 
     /// Validates the members of a group that a command creates or alters. Also rejects the use of a site that is
     /// joining or leaving another group.
-    pub(super) async fn check_groups(&self, before: &Catalog, next: &Catalog, command: &CatalogCommand) -> Result<()> {
+    pub(super) async fn check_groups(
+        &self,
+        previous: &Catalog,
+        next: &Catalog,
+        command: &CatalogCommand,
+    ) -> Result<()> {
         let (CatalogCommand::CreateSite { name, .. }
         | CatalogCommand::AlterSite { name, .. }
         | CatalogCommand::DropSite { name }
@@ -54,28 +59,31 @@ impl GroupChange<'_> {
         else {
             return Ok(());
         };
-        let Some(site) = next.site(name).or(before.site(name)).filter(|_| next.groups().next().is_some()) else {
+        let Some(site) = next.site(name).or(previous.site(name)).filter(|_| next.groups().next().is_some()) else {
             return Ok(());
         };
         let home = self.node.home.branch().await?;
         let rosters =
             next.groups().map(|group| Ok((group, Roster::read(&*home, group.id)?))).collect::<Result<Vec<_>>>()?;
         home.rollback();
-        let stores = next.storage_sites(site.id);
+        let storage_sites = next.storage_sites(site.id);
         for (group, roster) in rosters.iter().filter(|(group, _)| group.id != site.id) {
             let (Some(roster), members) = (roster, next.storage_sites(group.id)) else { continue };
-            let mut in_transition = roster.leaving(&members);
+            let mut in_transition = roster.sites_to_retire(&members);
             match command {
-                CatalogCommand::DropSite { .. } => in_transition.retain(|site| roster.rule.members.contains(site)),
+                CatalogCommand::DropSite { .. } => {
+                    in_transition.retain(|site| roster.quorum_config.members.contains(site))
+                }
                 CatalogCommand::BeginMove { .. } => {
-                    in_transition.extend(members.iter().filter(|member| !roster.rule.members.contains(member)));
+                    in_transition
+                        .extend(members.iter().filter(|member| !roster.quorum_config.members.contains(member)));
                 }
                 _ if site.engine != SiteEngine::Quorum => continue,
                 // Sites that are already members of this group do not conflict.
-                _ => in_transition.retain(|member| !before.storage_sites(site.id).contains(member)),
+                _ => in_transition.retain(|member| !previous.storage_sites(site.id).contains(member)),
             }
-            if let Some(member) = stores.iter().find(|member| in_transition.contains(member)) {
-                let (member, group) = (before.site_name(*member), &group.name);
+            if let Some(member) = storage_sites.iter().find(|member| in_transition.contains(member)) {
+                let (member, group) = (previous.site_name(*member), &group.name);
                 let message = format!("site \"{member}\" is still joining or leaving replica group \"{group}\"");
                 return Err(Error::new(ErrorKind::ObjectInUse, message)
                     .hint("Retry when the membership change has finished. See atoll.group_members."));
@@ -87,12 +95,14 @@ impl GroupChange<'_> {
         };
         let (sites, cluster) = (&*self.node.sites, self.node.coordinator.cluster());
         let draft = GroupDraft { sites, cluster, catalog: next, group, stored_replicas: self.stored_replicas(next) };
-        let mut used = self.node.catalog.current.load().storage_sites(group.id);
+        let mut existing_members = self.node.catalog.current.load().storage_sites(group.id);
         if let Some(roster) = roster {
-            draft.check_quorum(&roster.rule).await?;
-            used.extend(roster.rule.members.union(&roster.left));
+            draft.check_quorum(&roster.quorum_config).await?;
+            existing_members.extend(roster.quorum_config.members.union(&roster.former_members));
         }
-        draft.check_new_members(&stores.into_iter().filter(|member| !used.contains(member)).collect()).await
+        draft
+            .check_new_members(&storage_sites.into_iter().filter(|member| !existing_members.contains(member)).collect())
+            .await
     }
 
     /// Returns all replicas that exist on sites: those in the catalog, those that this transaction drops, and those

@@ -4,16 +4,16 @@
 //! written with an outdated definition.
 
 pub(super) mod adopt;
+mod connection_test;
 pub(super) mod groups;
 pub(super) mod replica_sync;
 pub(super) mod storage;
-mod trial;
 
 use super::catalog::CatalogState;
 use super::locks::Locker;
 use super::placement::LockedParents;
 use crate::context::NodeContext;
-use crate::indexed_catalog::Definitions;
+use crate::indexed_catalog::IndexedCatalog;
 use crate::meter;
 use crate::term::{NodeRequest, Resource};
 use adopt::Adoption;
@@ -53,9 +53,9 @@ impl SchemaChange<'_> {
             ));
         }
         self.groups.create_missing_groups(&command).await?;
-        let mut ddl = self.locks.ddl().await?;
+        let mut ddl = self.locks.catalog_overlay().await?;
         let mut base = (*ddl.current.catalog).clone();
-        base.next_id = base.next_id.max(self.node.catalog.next_object.load(Ordering::Relaxed));
+        base.next_id = base.next_id.max(self.node.catalog.next_object_id.load(Ordering::Relaxed));
         let mut command = self.node.sites.resolve_placement(command, &base)?;
         if !base.allocate_to_groups(&mut command)?.is_empty() {
             return Err(groups::uncommitted_group_error());
@@ -64,7 +64,7 @@ impl SchemaChange<'_> {
         if next.uses_repartitioning() && !base.uses_repartitioning() {
             check_repartition_support(self.node).await?;
         }
-        self.node.catalog.next_object.fetch_max(next.next_id, Ordering::Relaxed);
+        self.node.catalog.next_object_id.fetch_max(next.next_id, Ordering::Relaxed);
         if let Some(term) = &self.node.role.term {
             term.set_lock_value(Resource::Catalog, u64::from(next.next_id));
         }
@@ -75,12 +75,12 @@ impl SchemaChange<'_> {
         for site in next.sites.values() {
             self.node.sites.create(site)?;
         }
-        trial::try_altered_sites(&self.node.sites, *self.options, &ddl.current, &next).await?;
+        connection_test::test_altered_sites(&self.node.sites, *self.options, &ddl.current, &next).await?;
         self.groups.check_groups(&ddl.current, &next, &command).await?;
         let next = Arc::new(next);
         match command {
             // Target fragments get their storage when the repartition starts, and nothing else changes.
-            CatalogCommand::Succession { .. } => self.storage.define_targets(&ddl.current, &next).await?,
+            CatalogCommand::Repartition { .. } => self.storage.define_targets(&ddl.current, &next).await?,
             _ => self.storage.define_replicas(&ddl.current, &next).await?,
         }
         self.adoption.process_adopted_replicas(&ddl.current, &next, &command).await?;
@@ -92,7 +92,7 @@ impl SchemaChange<'_> {
                 self.node.sequences.register_created(sequence);
             }
         }
-        let definitions = Definitions::new(next);
+        let definitions = IndexedCatalog::new(next);
         self.parent_cache.lock().clear();
         ddl.current = definitions.clone();
         *self.catalog_state.lock() = CatalogState { definitions, ddl: Some(ddl) };
@@ -124,8 +124,8 @@ impl SchemaChange<'_> {
 }
 
 /// Returns the tables that must not be written to until a command is committed.
-fn changed_tables(before: &Definitions, next: &Catalog, command: &CatalogCommand) -> BTreeSet<RelationId> {
-    let mut changed: BTreeSet<RelationId> = before
+fn changed_tables(previous: &IndexedCatalog, next: &Catalog, command: &CatalogCommand) -> BTreeSet<RelationId> {
+    let mut changed: BTreeSet<RelationId> = previous
         .tables
         .iter()
         .filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)))
@@ -134,19 +134,19 @@ fn changed_tables(before: &Definitions, next: &Catalog, command: &CatalogCommand
     // Include child tables, because their writers lock parent rows on the parent's first replica.
     if matches!(
         command,
-        CatalogCommand::PromoteCopy { .. }
-            | CatalogCommand::SetBehind { .. }
-            | CatalogCommand::LoseSite { .. }
-            | CatalogCommand::RebuildCopy { .. }
+        CatalogCommand::PromoteReplica { .. }
+            | CatalogCommand::MarkSiteStale { .. }
+            | CatalogCommand::MarkSiteDataLost { .. }
+            | CatalogCommand::RebuildReplica { .. }
             | CatalogCommand::AcceptLoss { .. }
-            | CatalogCommand::Succession { step: RepartitionStep::Switch, .. }
+            | CatalogCommand::Repartition { step: RepartitionStep::Switch, .. }
     ) {
-        let refers = |t: &&Arc<Table>| t.foreign_keys.iter().any(|key| changed.contains(&key.parent));
-        let children: Vec<RelationId> = next.tables.values().filter(refers).map(|t| t.id).collect();
+        let references_changed = |t: &&Arc<Table>| t.foreign_keys.iter().any(|key| changed.contains(&key.parent));
+        let children: Vec<RelationId> = next.tables.values().filter(references_changed).map(|t| t.id).collect();
         changed.extend(children);
     }
     // No events may be written until a new consumer is visible everywhere.
-    let topics = next.topics.iter().filter(|(id, topic)| before.topics.get(id).is_some_and(|old| old != *topic));
+    let topics = next.topics.iter().filter(|(id, topic)| previous.topics.get(id).is_some_and(|old| old != *topic));
     changed.extend(topics.map(|(id, _)| *id));
     // No parent rows may be deleted until a new foreign key is visible everywhere.
     let new: &[NewForeignKey] = match command {
@@ -154,7 +154,7 @@ fn changed_tables(before: &Definitions, next: &Catalog, command: &CatalogCommand
         CatalogCommand::CreateTable(table) | CatalogCommand::CreateTopic { table, .. } => &table.foreign_keys,
         _ => &[],
     };
-    let parents = new.iter().filter_map(|key| before.table(&key.parent));
+    let parents = new.iter().filter_map(|key| previous.table(&key.parent));
     changed.extend(parents.map(|parent| parent.id));
     changed
 }

@@ -24,32 +24,35 @@ impl ReplicaSync<'_> {
     /// Synchronizes the replicas of the leaderless tables that a command changes. The tables must be locked.
     pub(super) async fn converge_for_command(
         &self,
-        before: &Catalog,
+        previous: &Catalog,
         next: &Catalog,
         command: &CatalogCommand,
     ) -> Result<()> {
         let has_leaderless = |catalog: &Catalog| catalog.tables.values().any(|table| table.leaderless().is_some());
-        if let Some(term) = self.node.role.term.as_ref().filter(|_| has_leaderless(next) && !has_leaderless(before)) {
+        if let Some(term) = self.node.role.term.as_ref().filter(|_| has_leaderless(next) && !has_leaderless(previous)) {
             self.node.replicator()?.check_versions(term.other_members().into_iter().map(|member| member.node)).await?;
         }
-        let is_away =
-            |fragment: &Fragment| fragment.replicas.iter().all(|site| self.check_site_in_term(before, *site).is_err());
+        let is_unreachable = |fragment: &Fragment| {
+            fragment.replicas.iter().all(|site| self.check_site_in_term(previous, *site).is_err())
+        };
         let changed =
-            before.tables.iter().filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)));
+            previous.tables.iter().filter(|(id, table)| !next.tables.get(id).is_some_and(|t| Arc::ptr_eq(t, table)));
         for table in changed.map(|(_, table)| table).filter(|table| table.leaderless().is_some()) {
             match command {
                 // These changes are safe even if a replica behind a network partition continues with the old
                 // definition.
                 CatalogCommand::BeginMove { .. }
                 | CatalogCommand::CancelMove { .. }
-                | CatalogCommand::SetBehind { .. }
-                | CatalogCommand::LoseSite { .. }
+                | CatalogCommand::MarkSiteStale { .. }
+                | CatalogCommand::MarkSiteDataLost { .. }
                 | CatalogCommand::Rejoin { .. }
                 | CatalogCommand::AlterTable { change: TableChange::SetLeaderless(_), .. } => {}
                 // All replicas of some fragment are unreachable, so its rows are effectively lost. Without this
                 // exception, their nodes could never be removed.
-                CatalogCommand::DropTable { .. } if table.fragments.iter().any(is_away) => {}
-                CatalogCommand::PromoteCopy { fragment, .. } => self.converge_replicas(table, Some(fragment)).await?,
+                CatalogCommand::DropTable { .. } if table.fragments.iter().any(is_unreachable) => {}
+                CatalogCommand::PromoteReplica { fragment, .. } => {
+                    self.converge_replicas(table, Some(fragment)).await?
+                }
                 _ => self.converge_replicas(table, None).await?,
             }
         }
@@ -70,27 +73,32 @@ impl ReplicaSync<'_> {
         let (replicator, committed) = (self.node.replicator()?, self.node.catalog.current.load_full());
         let Some(table) = committed.tables.get(&table.id) else { return Ok(()) };
         let fragments = table.fragments.iter().filter(|fragment| only.is_none_or(|name| fragment.name == name));
-        let copies: Vec<(FragmentId, Vec<SiteId>)> =
+        let replicas: Vec<(FragmentId, Vec<SiteId>)> =
             fragments.map(|f| (f.id, f.written_replicas().collect())).collect();
-        let needs_all = |error: Error| {
+        let requires_all_error = |error: Error| {
             let message = format!("this operation requires all replicas of leaderless table \"{}\"", table.name);
             Error::new(error.kind(), format!("{message}: {}", error.message()))
                 .detail("A partitioned replica may be accepting writes.")
                 .hint("Retry when the replica is reachable or the move has finished. Use REMOVE NODE to remove a node permanently.")
         };
-        let mut sites: Vec<SiteId> = copies.iter().flat_map(|(_, sites)| sites).copied().collect();
+        let mut sites: Vec<SiteId> = replicas.iter().flat_map(|(_, sites)| sites).copied().collect();
         sites.sort_unstable();
         sites.dedup();
         for site in sites {
-            self.check_site_in_term(&committed, site).map_err(needs_all)?;
+            self.check_site_in_term(&committed, site).map_err(requires_all_error)?;
             self.node
                 .coordinator
                 .wait_for_acknowledged_commits(self.node.sites.participant(site)?)
                 .await
-                .map_err(needs_all)?;
+                .map_err(requires_all_error)?;
         }
-        let each: Vec<_> = copies.iter().map(|(fragment, sites)| replicator.converge(*fragment, sites)).collect();
-        stream::iter(each).buffer_unordered(MAX_CONCURRENT_SYNCS).try_collect::<()>().await.map_err(needs_all)
+        let convergences: Vec<_> =
+            replicas.iter().map(|(fragment, sites)| replicator.converge(*fragment, sites)).collect();
+        stream::iter(convergences)
+            .buffer_unordered(MAX_CONCURRENT_SYNCS)
+            .try_collect::<()>()
+            .await
+            .map_err(requires_all_error)
     }
 
     fn check_site_in_term(&self, catalog: &Catalog, site: SiteId) -> Result<()> {

@@ -4,7 +4,7 @@
 
 use super::groups::uncommitted_group_error;
 use crate::context::NodeContext;
-use crate::indexed_catalog::Definitions;
+use crate::indexed_catalog::IndexedCatalog;
 use crate::route;
 use crate::rows::{Chunks, Describe, scan_columns};
 use crate::transaction::branches::Branches;
@@ -24,16 +24,17 @@ pub(crate) struct StorageChange<'a> {
 
 impl StorageChange<'_> {
     /// Creates the storage of new replicas, and applies definition changes to existing ones.
-    pub(super) async fn define_replicas(&self, before: &Definitions, next: &Arc<Catalog>) -> Result<()> {
+    pub(super) async fn define_replicas(&self, previous: &IndexedCatalog, next: &Arc<Catalog>) -> Result<()> {
         for (id, table) in &next.tables {
-            let old = before.tables.get(id);
+            let old = previous.tables.get(id);
             if old.is_some_and(|old| Arc::ptr_eq(old, table)) {
                 continue;
             }
-            for (at, fragment) in table.fragments.iter().enumerate() {
+            for (fragment_index, fragment) in table.fragments.iter().enumerate() {
                 for site in fragment.written_replicas() {
-                    let holds = |f: &Fragment| f.id == fragment.id && f.all_replicas().any(|replica| replica == site);
-                    let existing = old.filter(|old| old.fragments.iter().any(holds));
+                    let has_replica =
+                        |f: &Fragment| f.id == fragment.id && f.all_replicas().any(|replica| replica == site);
+                    let existing = old.filter(|old| old.fragments.iter().any(has_replica));
                     if existing.is_some_and(|old| old.eq_ignoring_replicas(table)) {
                         continue;
                     }
@@ -50,11 +51,11 @@ impl StorageChange<'_> {
                         )
                         .hint("Retry after older transactions have ended."));
                     }
-                    let replica = route::replica(table, at, site)?;
-                    let defining = async {
+                    let replica = route::replica(table, fragment_index, site)?;
+                    let define = async {
                         self.branches.branch_at(site).await?.define(&replica, existing.map(|old| &**old)).await
                     };
-                    defining.await.map_err(|error| name_unavailable_site(next, site, error))?;
+                    define.await.map_err(|error| name_unavailable_site(next, site, error))?;
                 }
             }
         }
@@ -62,9 +63,9 @@ impl StorageChange<'_> {
     }
 
     /// Creates the storage for target fragments that are new in `next`.
-    pub(super) async fn define_targets(&self, before: &Catalog, next: &Catalog) -> Result<()> {
+    pub(super) async fn define_targets(&self, previous: &Catalog, next: &Catalog) -> Result<()> {
         let is_new =
-            |table: &&Arc<Table>| before.tables.get(&table.id).is_some_and(|old| old.target_fragments().is_empty());
+            |table: &&Arc<Table>| previous.tables.get(&table.id).is_some_and(|old| old.target_fragments().is_empty());
         let mut replicas = vec![];
         for table in next.tables.values().filter(is_new) {
             table.target_fragments().iter().for_each(|target| replicas.extend(replicas_of(table, target)));
@@ -76,17 +77,17 @@ impl StorageChange<'_> {
     }
 
     /// Builds the new indexes of existing tables.
-    pub(super) async fn build_new_indexes(&self, before: &Definitions, next: &Arc<Catalog>) -> Result<()> {
+    pub(super) async fn build_new_indexes(&self, previous: &IndexedCatalog, next: &Arc<Catalog>) -> Result<()> {
         for (id, table) in &next.tables {
-            let Some(old) = before.tables.get(id).filter(|old| !Arc::ptr_eq(old, table)) else { continue };
+            let Some(old) = previous.tables.get(id).filter(|old| !Arc::ptr_eq(old, table)) else { continue };
             for index in table.indexes.iter().filter(|i| old.index(i.id).is_none()) {
-                for at in 0..table.fragments.len() {
-                    for site in table.fragments[at].written_replicas() {
-                        let replica = route::replica(table, at, site)?;
+                for fragment_index in 0..table.fragments.len() {
+                    for site in table.fragments[fragment_index].written_replicas() {
+                        let replica = route::replica(table, fragment_index, site)?;
                         self.branches.branch_at(site).await?.build_index(&replica, index.id).await?;
                     }
                 }
-                if index.unique && !table.confines_to_fragment(&index.columns) {
+                if index.unique && !table.is_fragment_local(&index.columns) {
                     self.check_unique_over_fragments(table, index.id).await?;
                 }
             }
@@ -99,14 +100,14 @@ impl StorageChange<'_> {
     async fn check_unique_over_fragments(&self, table: &Arc<Table>, index: IndexId) -> Result<()> {
         let Some(definition) = table.index(index) else { return Ok(()) };
         let positions: Vec<usize> = definition.columns.iter().filter_map(|c| table.position(*c)).collect();
-        for at in 0..table.fragments.len() {
-            let mut rows = self.stored_columns(table, at, None, &positions).await?;
+        for fragment_index in 0..table.fragments.len() {
+            let mut rows = self.stored_columns(table, fragment_index, None, &positions).await?;
             while let Some(batch) = rows.try_next().await? {
                 for values in batch {
                     if values.iter().any(Value::is_null) {
                         continue;
                     }
-                    for other in at + 1..table.fragments.len() {
+                    for other in fragment_index + 1..table.fragments.len() {
                         let replica = route::first_replica(table, other)?;
                         let branch = self.branches.branch_at(replica.site).await?;
                         if branch.find_unique(&replica, Some(index), &values, LockMode::Shared).await?.is_some() {
@@ -130,11 +131,11 @@ impl StorageChange<'_> {
     pub(crate) async fn stored_columns(
         &self,
         table: &Arc<Table>,
-        at: usize,
+        fragment_index: usize,
         index: Option<IndexId>,
         positions: &[usize],
     ) -> Result<Chunks> {
-        let replica = route::first_replica(table, at)?;
+        let replica = route::first_replica(table, fragment_index)?;
         let branch = self.branches.branch_at(replica.site).await?;
         // In `ReadCommitted`, take a new snapshot. The stricter levels reject DDL on a newer catalog anyway.
         branch.begin_statement();
@@ -144,16 +145,16 @@ impl StorageChange<'_> {
     /// Checks that a new fragment does not cover rows that are stored in the default fragment.
     pub(super) async fn check_default_fragment(
         &self,
-        before: &Definitions,
+        previous: &IndexedCatalog,
         next: &Arc<Catalog>,
         command: &CatalogCommand,
     ) -> Result<()> {
         let CatalogCommand::CreateFragment { table, .. } = command else { return Ok(()) };
-        let (Some(old), Some(new)) = (before.table(table), next.table(table)) else { return Ok(()) };
+        let (Some(old), Some(new)) = (previous.table(table), next.table(table)) else { return Ok(()) };
         let Some(default) = old.fragments.iter().position(|f| f.bounds == FragmentBounds::Default) else {
             return Ok(());
         };
-        let positions = old.placing_positions();
+        let positions = old.placement_positions();
         let mut rows = self.stored_columns(old, default, None, &positions).await?;
         while let Some(batch) = rows.try_next().await? {
             for values in batch {

@@ -20,14 +20,14 @@ pub(crate) struct BackfillWriter<'a> {
 
 impl BackfillWriter<'_> {
     /// Writes row images to a replica under backfill. The caller must have just written them to the serving replicas.
-    pub(super) async fn write_joining(
+    pub(super) async fn write_backfill_images(
         &self,
         table: &Arc<Table>,
-        at: usize,
+        fragment_index: usize,
         (site, stale): (SiteId, bool),
         images: &[AfterImage],
     ) -> Result<()> {
-        let replica = route::replica(table, at, site)?;
+        let replica = route::replica(table, fragment_index, site)?;
         self.wait_for_partial_commits(&replica).await?;
         self.write_images(&replica, stale, images).await
     }
@@ -87,14 +87,14 @@ impl BackfillWriter<'_> {
     /// The previous holder of a row lock may have committed on one of the two replicas but not yet on the other. There,
     /// its new rows are still invisible, so a row lock cannot wait for them.
     pub(crate) async fn wait_for_partial_commits(&self, replica: &Replica) -> Result<()> {
-        let at = replica.table.fragment_position(replica.fragment);
-        let first = route::first_replica(&replica.table, at.unwrap_or_default())?;
-        let (serving, building) =
+        let fragment_index = replica.table.fragment_position(replica.fragment);
+        let first = route::first_replica(&replica.table, fragment_index.unwrap_or_default())?;
+        let (serving, backfilling) =
             (self.node.sites.participant(first.site)?, self.node.sites.participant(replica.site)?);
-        if serving == building {
+        if serving == backfilling {
             return Ok(());
         }
-        self.node.coordinator.open_snapshots(vec![serving, building], |_| async { Ok(()) }).await
+        self.node.coordinator.open_snapshots(vec![serving, backfilling], |_| async { Ok(()) }).await
     }
 
     /// Applies changes to a replica under backfill.
@@ -143,9 +143,9 @@ impl BackfillWriter<'_> {
                 if values.iter().any(Value::is_null) {
                     continue;
                 }
-                let found = branch.find_unique(replica, Some(index.id), &values, LockMode::Exclusive).await?;
-                let Some(key) = found.map(|row| table.key_of(&row)) else { continue };
-                if touched.iter().any(|known| rows::same_values(known, &key)) {
+                let conflicting_row = branch.find_unique(replica, Some(index.id), &values, LockMode::Exclusive).await?;
+                let Some(key) = conflicting_row.map(|row| table.key_of(&row)) else { continue };
+                if touched.iter().any(|touched_key| rows::same_values(touched_key, &key)) {
                     continue;
                 }
                 let keys = std::slice::from_ref(&key);

@@ -9,7 +9,7 @@
 //! if the isolation level requires it.
 
 use super::{ParentChange, PlacedChange, Writer};
-use crate::indexed_catalog::{Definitions, Dependents};
+use crate::indexed_catalog::{Dependents, IndexedCatalog};
 use crate::route::{self, Route};
 use crate::rows::Describe;
 use crate::transaction::constraints::{self, ParentIndex};
@@ -32,39 +32,41 @@ impl Cascades<'_> {
         &self,
         table: &Arc<Table>,
         children: &Dependents,
-        effects: Vec<ParentChange>,
-        definitions: &Definitions,
+        parent_changes: Vec<ParentChange>,
+        definitions: &IndexedCatalog,
         depth: usize,
     ) -> Result<()> {
         let mut search = ChildSearch::for_children(self.writer, table)?;
         for child in &children.derived {
             let Some(child) = definitions.tables.get(child) else { continue };
-            self.move_derived_rows(&mut search, table, child, &effects, depth).await?;
+            self.move_derived_rows(&mut search, table, child, &parent_changes, depth).await?;
         }
         // Run cascades before NO ACTION checks, because a cascade may remove the referencing rows.
         let mut no_action_checks = vec![];
-        for (child, at) in &children.references {
+        for (child, key_index) in &children.references {
             let Some(child) = definitions.tables.get(child) else { continue };
-            let Some(key) = child.foreign_keys.get(*at) else { continue };
-            let is_co_located = definitions.is_co_located_key(child, *at);
-            for effect in &effects {
-                let Some(values) = removed_values(table, key, effect) else { continue };
-                let parent_fragment = moved_to(table, child, effect).unwrap_or(effect.from);
+            let Some(key) = child.foreign_keys.get(*key_index) else { continue };
+            let is_co_located = definitions.is_co_located_key(child, *key_index);
+            for parent_change in &parent_changes {
+                let Some(values) = removed_values(table, key, parent_change) else { continue };
+                let parent_fragment = moved_to(table, child, parent_change).unwrap_or(parent_change.from);
                 let fragments =
                     if is_co_located { parent_fragment..parent_fragment + 1 } else { 0..child.fragments.len() };
                 let children = ChildQuery { child, columns: &key.columns, fragments, is_co_located };
-                let action = if effect.new.is_some() { key.on_update } else { key.on_delete };
+                let action = if parent_change.new.is_some() { key.on_update } else { key.on_delete };
                 if action == ReferentialAction::NoAction {
-                    no_action_checks.push((children, key, effect, values, is_co_located));
+                    no_action_checks.push((children, key, parent_change, values, is_co_located));
                 } else {
-                    self.cascade(&mut search, table, children, key, effect, &values, action, depth).await?;
+                    self.cascade(&mut search, table, children, key, parent_change, &values, action, depth).await?;
                 }
             }
         }
-        for (children, key, effect, values, is_co_located) in no_action_checks {
+        for (children, key, parent_change, values, is_co_located) in no_action_checks {
             let child = children.child;
-            let found = search.rows(table, children, &values, effect.from, LockMode::Shared).await?;
-            if !found.is_empty() && !self.has_replacement_parent(table, key, effect, &values, is_co_located).await? {
+            let child_rows = search.rows(table, children, &values, parent_change.from, LockMode::Shared).await?;
+            if !child_rows.is_empty()
+                && !self.has_replacement_parent(table, key, parent_change, &values, is_co_located).await?
+            {
                 let error = Error::new(
                     ErrorKind::ForeignKeyViolation,
                     format!(
@@ -91,18 +93,18 @@ impl Cascades<'_> {
         search: &mut ChildSearch<'_>,
         table: &Arc<Table>,
         child: &Arc<Table>,
-        effects: &[ParentChange],
+        parent_changes: &[ParentChange],
         depth: usize,
     ) -> Result<()> {
         let Fragmentation::Derived { column, parent_column, .. } = child.fragmentation else { return Ok(()) };
-        let Some(at) = table.position(parent_column) else { return Ok(()) };
+        let Some(position) = table.position(parent_column) else { return Ok(()) };
         let mut moved = vec![];
-        for effect in effects {
-            let Some(to) = moved_to(table, child, effect) else { continue };
-            let fragments = effect.from..effect.from + 1;
+        for parent_change in parent_changes {
+            let Some(to) = moved_to(table, child, parent_change) else { continue };
+            let fragments = parent_change.from..parent_change.from + 1;
             let children = ChildQuery { child, columns: &[column], fragments, is_co_located: true };
-            let value = std::slice::from_ref(&effect.old[at]);
-            for (from, row) in search.rows(table, children, value, effect.from, LockMode::Exclusive).await? {
+            let value = std::slice::from_ref(&parent_change.old[position]);
+            for (from, row) in search.rows(table, children, value, parent_change.from, LockMode::Exclusive).await? {
                 let change = RowChange::Update { old: row.clone(), new: row };
                 moved.push(PlacedChange { change, from: Some(from), to: Some(to) });
             }
@@ -117,16 +119,16 @@ impl Cascades<'_> {
         table: &Arc<Table>,
         children: ChildQuery<'_>,
         key: &ForeignKey,
-        effect: &ParentChange,
+        parent_change: &ParentChange,
         values: &[Value],
         action: ReferentialAction,
         depth: usize,
     ) -> Result<()> {
         let child = children.child;
-        let found = search.rows(table, children, values, effect.from, LockMode::Exclusive).await?;
-        let mut changes = Vec::with_capacity(found.len());
-        for (from, old) in found {
-            let replacement = match (action, &effect.new) {
+        let child_rows = search.rows(table, children, values, parent_change.from, LockMode::Exclusive).await?;
+        let mut changes = Vec::with_capacity(child_rows.len());
+        for (from, old) in child_rows {
+            let replacement = match (action, &parent_change.new) {
                 (ReferentialAction::Cascade, None) => {
                     changes.push(PlacedChange { change: RowChange::Delete(old), from: Some(from), to: None });
                     continue;
@@ -136,14 +138,17 @@ impl Cascades<'_> {
             };
             let mut new = old.clone();
             for (column, parent_column) in key.columns.iter().zip(&key.parent_columns) {
-                let (Some(at), Some(of)) = (child.position(*column), table.position(*parent_column)) else { continue };
-                new[at] = replacement.map_or(Value::Null, |parent| parent[of].clone());
-                if new[at].is_null() && child.columns[at].not_null {
+                let (Some(position), Some(parent_position)) = (child.position(*column), table.position(*parent_column))
+                else {
+                    continue;
+                };
+                new[position] = replacement.map_or(Value::Null, |parent| parent[parent_position].clone());
+                if new[position].is_null() && child.columns[position].not_null {
                     return Err(Error::new(
                         ErrorKind::NotNullViolation,
                         format!(
                             "null value in column \"{}\" of relation \"{}\" violates not-null constraint",
-                            child.columns[at].name, child.name
+                            child.columns[position].name, child.name
                         ),
                     )
                     .table(&child.name));
@@ -160,41 +165,47 @@ impl Cascades<'_> {
         &self,
         table: &Arc<Table>,
         key: &ForeignKey,
-        effect: &ParentChange,
+        parent_change: &ParentChange,
         values: &[Value],
         is_co_located: bool,
     ) -> Result<bool> {
-        let order = ParentIndex::of(table, &key.parent_columns)?;
-        let values: Vec<Value> = order.permutation.iter().map(|i| values[*i].clone()).collect();
+        let parent_index = ParentIndex::for_columns(table, &key.parent_columns)?;
+        let values: Vec<Value> = parent_index.permutation.iter().map(|i| values[*i].clone()).collect();
         // Co-located children can only be satisfied by a parent in the same fragment. Other children accept any
         // fragment.
         let fragments = if is_co_located {
-            vec![effect.from]
+            vec![parent_change.from]
         } else {
-            self.writer.placement.fragments_of_unique(table, order.index, &values).await?
+            self.writer.placement.fragments_of_unique(table, parent_index.index, &values).await?
         };
         let values: Vec<&Value> = values.iter().collect();
-        Ok(self.writer.placement.locked_parent(table, order.index, &values, fragments.into_iter()).await?.is_some())
+        Ok(self
+            .writer
+            .placement
+            .locked_parent(table, parent_index.index, &values, fragments.into_iter())
+            .await?
+            .is_some())
     }
 }
 
 /// Returns the fragment to which a child's rows must move with their parent row, if any.
-fn moved_to(table: &Table, child: &Table, effect: &ParentChange) -> Option<usize> {
+fn moved_to(table: &Table, child: &Table, parent_change: &ParentChange) -> Option<usize> {
     let Fragmentation::Derived { parent, parent_column, direct: false, .. } = child.fragmentation else { return None };
-    let at = table.position(parent_column).filter(|_| parent == table.id)?;
+    let position = table.position(parent_column).filter(|_| parent == table.id)?;
     // If the value changes, the foreign key implied by the derivation determines the action.
-    let keeps_value = effect.old[at].matches(&effect.new.as_ref()?[at]);
-    effect.to.filter(|to| keeps_value && *to != effect.from)
+    let keeps_value = parent_change.old[position].matches(&parent_change.new.as_ref()?[position]);
+    parent_change.to.filter(|to| keeps_value && *to != parent_change.from)
 }
 
 /// Returns the referenced values that a change removes from a parent row.
-fn removed_values(table: &Table, key: &ForeignKey, effect: &ParentChange) -> Option<Vec<Value>> {
+fn removed_values(table: &Table, key: &ForeignKey, parent_change: &ParentChange) -> Option<Vec<Value>> {
     let positions: Vec<usize> = key.parent_columns.iter().filter_map(|c| table.position(*c)).collect();
-    let kept = |new: &Row| positions.iter().all(|p| effect.old[*p].matches(&new[*p]));
-    if effect.new.as_ref().is_some_and(kept) || positions.iter().any(|p| effect.old[*p].is_null()) {
+    let keeps_values = |new: &Row| positions.iter().all(|p| parent_change.old[*p].matches(&new[*p]));
+    if parent_change.new.as_ref().is_some_and(keeps_values) || positions.iter().any(|p| parent_change.old[*p].is_null())
+    {
         return None;
     }
-    Some(positions.iter().map(|p| effect.old[*p].clone()).collect())
+    Some(positions.iter().map(|p| parent_change.old[*p].clone()).collect())
 }
 
 /// The columns and fragments in which to search for child rows.
@@ -215,7 +226,8 @@ struct ChildSearch<'a> {
 
 impl<'a> ChildSearch<'a> {
     fn for_children(writer: &'a Writer<'a>, parent: &Table) -> Result<Self> {
-        let sites = (0..parent.fragments.len()).filter_map(|at| Route::of(parent, at)?.locks.first());
+        let sites = (0..parent.fragments.len())
+            .filter_map(|fragment_index| Route::for_fragment(parent, fragment_index)?.locks.first());
         let participants = sites.map(|site| writer.node.sites.participant(*site)).collect::<Result<BTreeSet<_>>>()?;
         Ok(ChildSearch { writer, parents: participants.into_iter().collect() })
     }
@@ -227,49 +239,51 @@ impl<'a> ChildSearch<'a> {
         parent: &Arc<Table>,
         ChildQuery { child, columns, fragments, is_co_located }: ChildQuery<'_>,
         values: &[Value],
-        at: usize,
+        fragment_index: usize,
         mode: LockMode,
     ) -> Result<Vec<(usize, Row)>> {
         let positions: Vec<usize> = columns.iter().filter_map(|c| child.position(*c)).collect();
         // Determine the participants at which a child's writer may have locked the parent row, which may have moved
         // since.
-        let held = if is_co_located {
-            vec![self.writer.node.sites.participant(route::first_replica(parent, at)?.site)?]
+        let lock_participants = if is_co_located {
+            vec![self.writer.node.sites.participant(route::first_replica(parent, fragment_index)?.site)?]
         } else {
             self.parents.clone()
         };
-        let mut found = vec![];
-        for at in fragments {
-            let replica = route::first_replica(child, at)?;
-            let own = self.writer.branches.branch_at(replica.site).await?;
-            let mut keys = constraints::matching_keys(&*own, &replica, &positions, columns, values).await?;
+        let mut child_rows = vec![];
+        for fragment_index in fragments {
+            let replica = route::first_replica(child, fragment_index)?;
+            let txn_branch = self.writer.branches.branch_at(replica.site).await?;
+            let mut keys = constraints::matching_keys(&*txn_branch, &replica, &positions, columns, values).await?;
             // Release this branch before waiting for any lock, because it uses its own connection.
-            let fresh = self.open_latest(&held, &replica).await?;
-            for key in constraints::matching_keys(&*fresh, &replica, &positions, columns, values).await? {
+            let latest_branch = self.open_latest(&lock_participants, &replica).await?;
+            for key in constraints::matching_keys(&*latest_branch, &replica, &positions, columns, values).await? {
                 if !keys.contains(&key) {
                     keys.push(key);
                 }
             }
-            drop(fresh);
+            drop(latest_branch);
             if keys.is_empty() {
                 continue;
             }
-            let locked = self.writer.row_locks.lock_rows(child, at, &keys, mode, LockWait::Wait).await?;
+            let locked = self.writer.row_locks.lock_rows(child, fragment_index, &keys, mode, LockWait::Wait).await?;
             let still_matches = |row: &Row| positions.iter().zip(values).all(|(p, v)| row[*p].matches(v));
-            found.extend(locked.into_iter().filter_map(|l| l.row).filter(still_matches).map(|row| (at, row)));
+            child_rows.extend(
+                locked.into_iter().filter_map(|l| l.row).filter(still_matches).map(|row| (fragment_index, row)),
+            );
         }
-        Ok(found)
+        Ok(child_rows)
     }
 
     /// Opens a branch that sees the latest commits. First waits for transactions that have released the parent row at
     /// its participant but not yet committed at the child's.
-    async fn open_latest(&self, held: &[ParticipantId], replica: &Replica) -> Result<Arc<dyn Branch>> {
+    async fn open_latest(&self, lock_participants: &[ParticipantId], replica: &Replica) -> Result<Arc<dyn Branch>> {
         let site = self.writer.node.sites.get(replica.site)?.site;
         let participant = site.participant();
-        let others = held.iter().copied().filter(|held| *held != participant);
-        let both: Vec<ParticipantId> = others.chain([participant]).collect();
-        if both.len() > 1 {
-            self.writer.node.coordinator.open_snapshots(both, |_| async { Ok(()) }).await?;
+        let others = lock_participants.iter().copied().filter(|lock_participants| *lock_participants != participant);
+        let participants: Vec<ParticipantId> = others.chain([participant]).collect();
+        if participants.len() > 1 {
+            self.writer.node.coordinator.open_snapshots(participants, |_| async { Ok(()) }).await?;
         }
         let options = BranchOptions { isolation: Isolation::ReadCommitted, read_only: true, ..*self.writer.options };
         // Open a new branch for each search, because a lock wait may have occurred since the last one.

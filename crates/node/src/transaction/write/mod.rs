@@ -5,7 +5,7 @@
 
 pub(super) mod backfill;
 mod cascade;
-pub(super) mod outgoing;
+pub(super) mod event_buffer;
 pub(super) mod repartition;
 
 use super::branches::Branches;
@@ -18,7 +18,7 @@ use super::placement::{LockedParents, Placement};
 use super::row_locks::RowLocker;
 use super::usage::Usage;
 use crate::context::NodeContext;
-use crate::indexed_catalog::Definitions;
+use crate::indexed_catalog::IndexedCatalog;
 use crate::route::{self, Route};
 use crate::rows;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table, Value};
@@ -27,8 +27,8 @@ use atoll_ports::query::SiteExpr;
 use atoll_ports::site::{BranchOptions, RowChange};
 use backfill::BackfillWriter;
 use cascade::Cascades;
+use event_buffer::BrokerEventBuffer;
 use futures::future::{BoxFuture, join_all};
-use outgoing::Outgoing;
 use parking_lot::Mutex;
 use repartition::{TargetWriter, target_writes};
 use std::sync::Arc;
@@ -63,7 +63,7 @@ pub(super) struct Writer<'a> {
     pub(super) node: &'a NodeContext,
     pub(super) options: &'a BranchOptions,
     pub(super) parent_cache: &'a Mutex<LockedParents>,
-    pub(super) outgoing: &'a Mutex<Outgoing>,
+    pub(super) outgoing: &'a Mutex<BrokerEventBuffer>,
     pub(super) has_events: &'a AtomicBool,
     pub(super) catalog: CatalogView<'a>,
     pub(super) locks: Locker<'a>,
@@ -91,7 +91,7 @@ impl Writer<'_> {
         if self.catalog.definitions().broker_topic(table.id).is_some() {
             return self.outgoing.lock().add(table, changes);
         }
-        let placing = table.placing_positions();
+        let placement_positions = table.placement_positions();
         let mut placed = Vec::with_capacity(changes.len());
         for change in changes {
             let (from, to) = match &change {
@@ -99,8 +99,11 @@ impl Writer<'_> {
                 RowChange::Delete(row) => (Some(self.placement.place_in_snapshot(table, row).await?), None),
                 RowChange::Update { old, new } => {
                     let from = self.placement.place_in_snapshot(table, old).await?;
-                    let stays = placing.iter().all(|p| old[*p].matches(&new[*p]));
-                    (Some(from), Some(if stays { from } else { self.placement.place_for_write(table, new).await? }))
+                    let keeps_fragment = placement_positions.iter().all(|p| old[*p].matches(&new[*p]));
+                    (
+                        Some(from),
+                        Some(if keeps_fragment { from } else { self.placement.place_for_write(table, new).await? }),
+                    )
                 }
             };
             placed.push(PlacedChange { change, from, to });
@@ -116,10 +119,10 @@ impl Writer<'_> {
         key: &[Value],
         set: &[(usize, SiteExpr)],
     ) -> Result<Option<bool>> {
-        let (table, at) = (&fragment.table, fragment.at);
-        let replica = route::first_replica(table, at)?;
-        if route::of_fragment(table, at)?.single_write_site().is_none()
-            || table.repartition_of(at).is_some()
+        let (table, fragment_index) = (&fragment.table, fragment.position);
+        let replica = route::first_replica(table, fragment_index)?;
+        if route::of_fragment(table, fragment_index)?.single_write_site().is_none()
+            || table.repartition_of(fragment_index).is_some()
             || table.leaderless().is_some()
             || !self.node.sites.get(replica.site)?.site.supports_update_row()
             || set.iter().any(|(position, _)| needs_constraint_checks(table, *position))
@@ -130,8 +133,8 @@ impl Writer<'_> {
         self.check_updates(table)?;
         self.locks.acquire_table_lock(table.id, TableLock::Write).await?;
         self.catalog.check_current(table).map_err(Error::before_any_effect)?;
-        self.usage.record_write(&table.fragments[at]);
-        self.node.meters.count_key(table, at, key);
+        self.usage.record_write(&table.fragments[fragment_index]);
+        self.node.meters.count_key(table, fragment_index, key);
         let outcome = self.branches.branch_at(replica.site).await?.update_row(&replica, key, set).await;
         if matches!(outcome, Ok(true)) {
             self.node.sites.get(replica.site)?.write_metrics.count_update();
@@ -180,25 +183,25 @@ impl Writer<'_> {
         let definitions = self.catalog.definitions();
         let children = definitions.children(table);
         let mut checks = PendingChecks::new(table, &definitions)?;
-        let mut effects = vec![];
+        let mut parent_changes = vec![];
         for p in &placed {
             let (old, new) = match &p.change {
                 RowChange::Insert(new) => (None, Some(new)),
                 RowChange::Update { old, new } => (Some(old), Some(new)),
                 RowChange::Delete(old) => (Some(old), None),
             };
-            if let (Some(new), Some(at)) = (new, p.to) {
-                checks.add(old, new, at);
+            if let (Some(new), Some(fragment_index)) = (new, p.to) {
+                checks.add(old, new, fragment_index);
             }
             if let (Some(_), Some(old), Some(from)) = (children, old, p.from) {
-                effects.push(ParentChange { old: old.clone(), new: new.cloned(), from, to: p.to });
+                parent_changes.push(ParentChange { old: old.clone(), new: new.cloned(), from, to: p.to });
             }
         }
-        if !effects.is_empty() {
-            self.parent_cache.lock().forget(table.id);
+        if !parent_changes.is_empty() {
+            self.parent_cache.lock().evict_table(table.id);
         }
-        let replaces = placed.iter().any(|p| p.from.is_some());
-        let queues = definitions.topics.get(&table.id).map_or(&[][..], |topic| &topic.waiting);
+        let replaces_rows = placed.iter().any(|p| p.from.is_some());
+        let queues = definitions.topics.get(&table.id).map_or(&[][..], |topic| &topic.queue_tables);
         let events = if queues.is_empty() { vec![] } else { new_keys(table, &placed) };
         let target_changes = target_writes(table, &placed)?;
         self.apply_placed(table, placed).await?;
@@ -210,14 +213,14 @@ impl Writer<'_> {
         }
         self.constraints.check_foreign_keys(&checks).await?;
         if let Some(children) = children
-            && !effects.is_empty()
+            && !parent_changes.is_empty()
         {
-            Cascades { writer: self }.apply_to_children(table, children, effects, &definitions, depth).await?;
+            Cascades { writer: self }.apply_to_children(table, children, parent_changes, &definitions, depth).await?;
         }
         if !events.is_empty() {
             self.enqueue_for_consumers(table, queues, &events, &definitions, depth).await?;
         }
-        if replaces { self.catalog.check_children(table, &definitions) } else { Ok(()) }
+        if replaces_rows { self.catalog.check_children(table, &definitions) } else { Ok(()) }
     }
 
     /// Adds new events to the queue tables of their topic's consumers, which are co-located with the events.
@@ -226,20 +229,20 @@ impl Writer<'_> {
         topic: &Table,
         queues: &[RelationId],
         events: &[(usize, Value)],
-        definitions: &Definitions,
+        definitions: &IndexedCatalog,
         depth: usize,
     ) -> Result<()> {
         {
-            let mut known = self.parent_cache.lock();
+            let mut locked_parents = self.parent_cache.lock();
             // The transaction has just inserted these rows, so it already holds their locks.
-            events.iter().for_each(|(at, id)| known.put(topic.id, None, &[id], *at));
+            events.iter().for_each(|(fragment_index, id)| locked_parents.put(topic.id, None, &[id], *fragment_index));
         }
         self.has_events.store(true, Ordering::Relaxed);
         for queue_table in queues.iter().filter_map(|id| definitions.tables.get(id)) {
-            let row = |(at, id): &(usize, Value)| PlacedChange {
+            let row = |(fragment_index, id): &(usize, Value)| PlacedChange {
                 change: RowChange::Insert(vec![id.clone()]),
                 from: None,
-                to: Some(*at),
+                to: Some(*fragment_index),
             };
             self.write_cascaded(queue_table, events.iter().map(row).collect(), depth + 1).await?;
         }
@@ -251,9 +254,9 @@ impl Writer<'_> {
         if let [PlacedChange { from, to, .. }] = placed.as_slice()
             && (from.is_none() || to.is_none() || from == to)
         {
-            let at = from.or(*to).unwrap_or_default();
+            let fragment_index = from.or(*to).unwrap_or_default();
             return match placed.pop() {
-                Some(only) => self.apply_at(table, at, vec![only.change]).await,
+                Some(only) => self.apply_to_fragment(table, fragment_index, vec![only.change]).await,
                 None => Ok(()),
             };
         }
@@ -265,8 +268,8 @@ impl Writer<'_> {
                     removed[from].push(RowChange::Delete(old));
                     added[to].push(RowChange::Insert(new));
                 }
-                (change @ RowChange::Delete(_), Some(at), _) => removed[at].push(change),
-                (change, _, Some(at)) => added[at].push(change),
+                (change @ RowChange::Delete(_), Some(fragment_index), _) => removed[fragment_index].push(change),
+                (change, _, Some(fragment_index)) => added[fragment_index].push(change),
                 _ => return Err(Error::internal("row change has no fragment")),
             }
         }
@@ -274,7 +277,8 @@ impl Writer<'_> {
         if added.iter().map(Vec::len).sum::<usize>() < PARALLEL_WRITE_ROWS {
             return self.apply_in_order(table, added).await;
         }
-        let concurrent = non_empty_batches(added).map(|(at, changes)| self.apply_at(table, at, changes));
+        let concurrent = non_empty_batches(added)
+            .map(|(fragment_index, changes)| self.apply_to_fragment(table, fragment_index, changes));
         // Run all writes to completion even if one fails, so that none is cancelled midway.
         join_all(concurrent).await.into_iter().collect()
     }
@@ -282,40 +286,46 @@ impl Writer<'_> {
     /// Applies batches in fragment order, so that two transactions with the same values conflict on the first fragment
     /// instead of deadlocking.
     async fn apply_in_order(&self, table: &Arc<Table>, batches: Vec<Vec<RowChange>>) -> Result<()> {
-        for (at, changes) in non_empty_batches(batches) {
-            self.apply_at(table, at, changes).await?;
+        for (fragment_index, changes) in non_empty_batches(batches) {
+            self.apply_to_fragment(table, fragment_index, changes).await?;
         }
         Ok(())
     }
 
     /// Applies changes to every replica of a fragment.
-    async fn apply_at(&self, table: &Arc<Table>, at: usize, changes: Vec<RowChange>) -> Result<()> {
-        self.node.meters.count_changes(table, at, &changes);
+    async fn apply_to_fragment(
+        &self,
+        table: &Arc<Table>,
+        fragment_index: usize,
+        changes: Vec<RowChange>,
+    ) -> Result<()> {
+        self.node.meters.count_changes(table, fragment_index, &changes);
         if table.leaderless().is_some() {
-            return Box::pin(self.leaderless.apply_leaderless(table, at, changes)).await;
+            return Box::pin(self.leaderless.apply_leaderless(table, fragment_index, changes)).await;
         }
-        let Route { writes, images: joining, .. } = route::of_fragment(table, at)?;
+        let Route { writes, backfill_targets: joining, .. } = route::of_fragment(table, fragment_index)?;
         let Some((last, others)) = writes.split_last() else {
             return Err(Error::internal(format!("a fragment of table \"{}\" has no replica", table.name)));
         };
-        self.usage.record_write(&table.fragments[at]);
+        self.usage.record_write(&table.fragments[fragment_index]);
         let images = (!joining.is_empty()).then(|| changes.clone());
         for site in others {
-            let replica = route::replica(table, at, *site)?;
+            let replica = route::replica(table, fragment_index, *site)?;
             self.node.sites.get(*site)?.write_metrics.count(&changes);
             self.branches.detect_site_failure(
                 *site,
                 self.branches.branch_at(*site).await?.apply(&replica, changes.clone()).await,
             )?;
         }
-        let replica = route::replica(table, at, *last)?;
+        let replica = route::replica(table, fragment_index, *last)?;
         self.node.sites.get(*last)?.write_metrics.count(&changes);
         self.branches
             .detect_site_failure(*last, self.branches.branch_at(*last).await?.apply(&replica, changes).await)?;
         if let Some(images) = images {
             let images = rows::after_images(table, images);
             for (site, backfill) in joining {
-                let outcome = self.backfill.write_joining(table, at, (*site, backfill.stale), &images).await;
+                let outcome =
+                    self.backfill.write_backfill_images(table, fragment_index, (*site, backfill.stale), &images).await;
                 self.branches.detect_site_failure(*site, outcome)?;
             }
         }
@@ -328,15 +338,15 @@ impl Writer<'_> {
 fn needs_constraint_checks(table: &Table, position: usize) -> bool {
     let column = &table.columns[position];
     let unique = table.indexes.iter().filter(|i| i.unique).any(|i| i.columns.contains(&column.id));
-    let refers = table.foreign_keys.iter().any(|key| key.columns.contains(&column.id));
-    let places = table.fragmentation_positions().contains(&position) || table.key.contains(&column.id);
-    unique || refers || places || column.not_null || !table.checks.is_empty()
+    let is_foreign_key = table.foreign_keys.iter().any(|key| key.columns.contains(&column.id));
+    let affects_placement = table.fragmentation_positions().contains(&position) || table.key.contains(&column.id);
+    unique || is_foreign_key || affects_placement || column.not_null || !table.checks.is_empty()
 }
 
 /// Returns the fragment and the single-column key of each inserted row.
 fn new_keys(table: &Table, placed: &[PlacedChange]) -> Vec<(usize, Value)> {
     let new = placed.iter().filter_map(|p| match (&p.change, p.to) {
-        (RowChange::Insert(row), Some(at)) => Some((at, table.key_of(row).pop()?)),
+        (RowChange::Insert(row), Some(fragment_index)) => Some((fragment_index, table.key_of(row).pop()?)),
         _ => None,
     });
     new.collect()

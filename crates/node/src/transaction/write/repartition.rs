@@ -24,7 +24,9 @@ pub(super) fn target_writes(table: &Table, placed: &[PlacedChange]) -> Result<Op
         return Ok(None);
     }
     let mut changes = vec![vec![]; table.target_fragments().len()];
-    let is_source = |at: Option<usize>| at.is_some_and(|at| table.repartition_of(at).is_some());
+    let is_source = |fragment_index: Option<usize>| {
+        fragment_index.is_some_and(|fragment_index| table.repartition_of(fragment_index).is_some())
+    };
     for PlacedChange { change, from, to } in placed {
         if let RowChange::Update { old, .. } | RowChange::Delete(old) = change
             && is_source(*from)
@@ -37,7 +39,7 @@ pub(super) fn target_writes(table: &Table, placed: &[PlacedChange]) -> Result<Op
             changes[target_for_row(table, new)?].push(RowChange::Insert(new.clone()));
         }
     }
-    Ok(changes.iter().any(|some| !some.is_empty()).then_some(changes))
+    Ok(changes.iter().any(|target_changes| !target_changes.is_empty()).then_some(changes))
 }
 
 pub(crate) fn target_for_row(table: &Table, row: &[Value]) -> Result<usize> {
@@ -67,8 +69,8 @@ impl TargetWriter<'_> {
         let written: Vec<_> =
             table.target_fragments().iter().zip(changes).filter(|(_, changes)| !changes.is_empty()).collect();
         let mut sites: Vec<SiteId> = written.iter().flat_map(|(target, _)| target.replicas.clone()).collect();
-        for at in table.source_positions() {
-            sites.push(route::first_replica(table, at)?.site);
+        for fragment_index in table.source_positions() {
+            sites.push(route::first_replica(table, fragment_index)?.site);
         }
         let participants =
             sites.into_iter().map(|site| self.node.sites.participant(site)).collect::<Result<BTreeSet<_>>>()?;

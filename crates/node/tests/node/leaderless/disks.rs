@@ -40,12 +40,12 @@ struct Cluster {
     sites: Vec<SiteId>,
     nodes: Vec<Node>,
     /// The number of rows inserted so far. The table should contain all keys below this number.
-    rows: i64,
+    row_count: i64,
     directories: Vec<tempfile::TempDir>,
 }
 
-fn node_id(at: usize) -> NodeId {
-    NodeId(at as u16 + 1)
+fn node_id(node_index: usize) -> NodeId {
+    NodeId(node_index as u16 + 1)
 }
 
 fn row(key: i64) -> Row {
@@ -55,9 +55,9 @@ fn row(key: i64) -> Row {
 /// Returns a catalog with table `t (k, v)`, whose two fragments are replicated to all nodes.
 fn catalog() -> Result<Catalog> {
     let mut catalog = Catalog::initial();
-    let sites: Vec<String> = (0..NODES).map(|at| format!("node{}", node_id(at))).collect();
-    for (at, name) in sites.iter().cloned().enumerate() {
-        let options = [(Site::NODE.to_owned(), node_id(at).to_string())].into();
+    let sites: Vec<String> = (0..NODES).map(|node_index| format!("node{}", node_id(node_index))).collect();
+    for (node_index, name) in sites.iter().cloned().enumerate() {
+        let options = [(Site::NODE.to_owned(), node_id(node_index).to_string())].into();
         catalog = catalog.apply(&CatalogCommand::CreateSite { name, engine: SiteEngine::Embedded, options })?;
     }
     let column = |name: &str| {
@@ -81,11 +81,11 @@ fn table_of(catalog: &Catalog) -> Arc<Table> {
 }
 
 /// Retries an operation while it fails because a replica is stale or is still marked as down.
-async fn retried<T>(operation: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let began = Instant::now();
+async fn retry_while_unavailable<T>(operation: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let start = Instant::now();
     loop {
         match operation().await {
-            Err(error) if error.kind() == ErrorKind::SiteUnavailable && began.elapsed() < TIMEOUT => {}
+            Err(error) if error.kind() == ErrorKind::SiteUnavailable && start.elapsed() < TIMEOUT => {}
             outcome => return outcome,
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -97,30 +97,30 @@ impl Cluster {
         let catalog = Arc::new(catalog()?);
         let sites = catalog.sites.values().filter(|site| site.node().is_some()).map(|site| site.id).collect();
         let mut cluster =
-            Cluster { network: Network::default(), catalog, sites, nodes: vec![], rows: 0, directories: vec![] };
-        for at in 0..NODES {
-            let node = cluster.launch(at, &Backup::new(), false).await?;
+            Cluster { network: Network::default(), catalog, sites, nodes: vec![], row_count: 0, directories: vec![] };
+        for node_index in 0..NODES {
+            let node = cluster.launch(node_index, &Backup::new(), false).await?;
             cluster.nodes.push(node);
         }
         Ok(cluster)
     }
 
-    async fn launch(&mut self, at: usize, backup: &Backup, is_marked: bool) -> Result<Node> {
+    async fn launch(&mut self, node_index: usize, backup: &Backup, mark_stale: bool) -> Result<Node> {
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let directory = directory.map_err(|error| Error::internal(error.to_string()))?;
         let store = Store::open(directory.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
         self.directories.push(directory);
-        let space = store.space(&self.sites[at].to_string())?;
+        let space = store.space(&self.sites[node_index].to_string())?;
         let txn = store.begin(TxnOptions::default());
         backup.iter().try_for_each(|(key, value)| txn.put(&space, key, value))?;
         txn.commit().await?;
         let engine = EmbeddedEngine::new(Arc::new(store), ParticipantId(0), 0)?;
-        if is_marked {
+        if mark_stale {
             engine.mark_leaderless_replicas_stale().await?;
         }
-        let (me, address) = (node_id(at), node_id(at).to_string());
-        let transport = self.network.transport(me, &address);
-        let peers = Peers { me, transport, address: Box::new(|node: NodeId| Some(node.to_string())) };
+        let (local_node, address) = (node_id(node_index), node_id(node_index).to_string());
+        let transport = self.network.transport(local_node, &address);
+        let peers = Peers { me: local_node, transport, address: Box::new(|node: NodeId| Some(node.to_string())) };
         let replicator = Replicator::new(engine.clone(), Some(peers));
         self.network.listen(&address, RpcHandlers::default().with(Service::Leaderless, replicator.clone()));
         replicator.apply_catalog(&self.catalog);
@@ -128,66 +128,76 @@ impl Cluster {
     }
 
     /// Takes a node off the network. Its store can still be written and backed up.
-    fn stop(&self, at: usize) {
-        self.nodes[at].replicator.stop();
-        self.network.kill(&node_id(at).to_string());
+    fn stop(&self, node_index: usize) {
+        self.nodes[node_index].replicator.stop();
+        self.network.kill(&node_id(node_index).to_string());
     }
 
     /// Starts a stopped node from a backup. If `mark_stale` is true, its replicas are marked stale, as when the cluster
     /// detects the restore.
-    async fn restore(&mut self, at: usize, backup: &Backup, is_marked: bool) -> Result<()> {
-        let node = self.launch(at, backup, is_marked).await?;
-        self.nodes[at] = node;
+    async fn restore(&mut self, node_index: usize, backup: &Backup, mark_stale: bool) -> Result<()> {
+        let node = self.launch(node_index, backup, mark_stale).await?;
+        self.nodes[node_index] = node;
         Ok(())
     }
 
-    fn backup(&self, at: usize) -> Result<Backup> {
-        let store = self.nodes[at].engine.store();
-        let (space, txn) = (store.space(&self.sites[at].to_string())?, store.begin(TxnOptions::default()));
+    fn backup(&self, node_index: usize) -> Result<Backup> {
+        let store = self.nodes[node_index].engine.store();
+        let (space, txn) = (store.space(&self.sites[node_index].to_string())?, store.begin(TxnOptions::default()));
         let entries = txn.scan(&space, Bound::Unbounded, Bound::Unbounded, false);
         entries.map(|entry| entry.map(|(key, stored)| (key.to_vec(), stored.payload().to_vec()))).collect()
     }
 
-    fn replica(&self, at: usize, table: &Arc<Table>, fragment: FragmentId) -> Replica {
-        Replica { site: self.sites[at], fragment, table: table.clone() }
+    fn replica(&self, node_index: usize, table: &Arc<Table>, fragment: FragmentId) -> Replica {
+        Replica { site: self.sites[node_index], fragment, table: table.clone() }
     }
 
-    fn replica_of_key(&self, at: usize, key: i64) -> Replica {
+    fn replica_of_key(&self, node_index: usize, key: i64) -> Replica {
         let table = table_of(&self.catalog);
         let position = table.place_key(&[&Value::Int8(key)]).expect("hash fragments cover every key");
-        self.replica(at, &table, table.fragments[position].id)
+        self.replica(node_index, &table, table.fragments[position].id)
     }
 
-    async fn insert(&mut self, at: usize, count: i64) -> Result<()> {
-        let branch = self.nodes[at].engine.site(self.sites[at])?.begin(BranchOptions::default()).await?;
-        for key in self.rows..self.rows + count {
-            branch.apply(&self.replica_of_key(at, key), vec![RowChange::Insert(row(key))]).await?;
+    async fn insert(&mut self, node_index: usize, count: i64) -> Result<()> {
+        let branch =
+            self.nodes[node_index].engine.site(self.sites[node_index])?.begin(BranchOptions::default()).await?;
+        for key in self.row_count..self.row_count + count {
+            branch.apply(&self.replica_of_key(node_index, key), vec![RowChange::Insert(row(key))]).await?;
         }
-        self.rows += count;
+        self.row_count += count;
         branch.commit().await.map(drop)
     }
 
-    async fn rows_at(&self, at: usize) -> Result<Vec<Row>> {
-        let branch = self.nodes[at].engine.site(self.sites[at])?.begin(BranchOptions::default()).await?;
+    async fn read_rows(&self, node_index: usize) -> Result<Vec<Row>> {
+        let branch =
+            self.nodes[node_index].engine.site(self.sites[node_index])?.begin(BranchOptions::default()).await?;
         let mut rows = vec![];
-        for key in 0..self.rows {
-            rows.extend(branch.get(&self.replica_of_key(at, key), &[Value::Int8(key)]).await?);
+        for key in 0..self.row_count {
+            rows.extend(branch.get(&self.replica_of_key(node_index, key), &[Value::Int8(key)]).await?);
         }
         Ok(rows)
     }
 
     async fn assert_complete(&self, context: &str) -> Result<()> {
-        for at in 0..NODES {
-            assert_eq!(self.rows_at(at).await?.len() as i64, self.rows, "{context}: rows at node {}", node_id(at));
+        for node_index in 0..NODES {
+            assert_eq!(
+                self.read_rows(node_index).await?.len() as i64,
+                self.row_count,
+                "{context}: rows at node {}",
+                node_id(node_index)
+            );
         }
         Ok(())
     }
 
     /// Waits until all replicas have converged. Every schema change of the table starts with this step.
-    async fn converge(&self, at: usize) -> Result<()> {
+    async fn converge(&self, node_index: usize) -> Result<()> {
         let table = table_of(&self.catalog);
         for fragment in &table.fragments {
-            retried(async || self.nodes[at].replicator.converge(fragment.id, &self.sites).await).await?;
+            retry_while_unavailable(async || {
+                self.nodes[node_index].replicator.converge(fragment.id, &self.sites).await
+            })
+            .await?;
         }
         Ok(())
     }
@@ -199,40 +209,47 @@ impl Cluster {
 
     /// Splits or merges fragments as a transaction does, reading from the replicas on node `source`. Returns the names
     /// of the target fragments.
-    async fn reshape(&mut self, source: usize, reshape: RepartitionOp) -> Result<Vec<String>> {
+    async fn repartition(&mut self, source: usize, operation: RepartitionOp) -> Result<Vec<String>> {
         self.converge(source).await?;
-        let command = |step| CatalogCommand::Succession { table: "t".to_owned(), step };
-        let begun = self.catalog.apply(&command(RepartitionStep::Begin { reshape, by_load: false, down: vec![] }))?;
-        let (table, rows) = (table_of(&begun), self.rows_at(source).await?);
+        let command = |step| CatalogCommand::Repartition { table: "t".to_owned(), step };
+        let repartitioning_catalog =
+            self.catalog.apply(&command(RepartitionStep::Begin { operation, by_load: false, down_sites: vec![] }))?;
+        let (table, rows) = (table_of(&repartitioning_catalog), self.read_rows(source).await?);
         let unversioned = Arc::new(Table { replication: Replication::All, ..(*table).clone() });
         let is_moved = |row: &&Row| {
             table.place_key(&[&row[0]]).is_some_and(|position| table.source_positions().contains(&position))
         };
-        for at in 0..NODES {
-            let branch = self.nodes[at].engine.site(self.sites[at])?.begin(BranchOptions::default()).await?;
+        for node_index in 0..NODES {
+            let branch =
+                self.nodes[node_index].engine.site(self.sites[node_index])?.begin(BranchOptions::default()).await?;
             for (position, target) in table.target_fragments().iter().enumerate() {
-                branch.define(&self.replica(at, &table, target.id), None).await?;
-                let own = rows.iter().filter(is_moved).filter(|row| table.target_of(row) == Some(position));
+                branch.define(&self.replica(node_index, &table, target.id), None).await?;
+                let target_rows = rows.iter().filter(is_moved).filter(|row| table.target_of(row) == Some(position));
                 branch
-                    .apply(&self.replica(at, &unversioned, target.id), own.cloned().map(RowChange::Insert).collect())
+                    .apply(
+                        &self.replica(node_index, &unversioned, target.id),
+                        target_rows.cloned().map(RowChange::Insert).collect(),
+                    )
                     .await?;
             }
             branch.commit().await?;
         }
-        self.publish(begun.apply(&command(RepartitionStep::Switch))?);
+        self.publish(repartitioning_catalog.apply(&command(RepartitionStep::Switch))?);
         Ok(table.target_fragments().iter().map(|target| target.name.clone()).collect())
     }
 
     async fn split(&mut self, source: usize) -> Result<Vec<String>> {
         let fragment = table_of(&self.catalog).fragments[0].name.clone();
-        self.reshape(source, RepartitionOp::Split { fragment, at: None }).await
+        self.repartition(source, RepartitionOp::Split { fragment, at: None }).await
     }
 
     /// Accepts the data loss of every fragment, and returns the number of fragments that required it.
     async fn accept_loss(&self) -> Result<usize> {
         let (table, mut accepted) = (table_of(&self.catalog), 0);
         for fragment in &table.fragments {
-            accepted += usize::from(retried(async || self.nodes[0].replicator.accept_loss(fragment.id).await).await?);
+            accepted += usize::from(
+                retry_while_unavailable(async || self.nodes[0].replicator.accept_loss(fragment.id).await).await?,
+            );
         }
         Ok(accepted)
     }
@@ -240,13 +257,13 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        (0..self.nodes.len()).for_each(|at| self.stop(at));
+        (0..self.nodes.len()).for_each(|node_index| self.stop(node_index));
     }
 }
 
 /// The low bits of the seed enumerate the scenarios; the rest is random.
-async fn lose_a_disk(seed: u64) -> Result<()> {
-    let (is_split_first, is_blank, is_marked) = (seed & 1 == 0, seed & 2 == 0, seed & 4 == 0);
+async fn run_disk_loss_scenario(seed: u64) -> Result<()> {
+    let (is_split_first, is_blank, mark_stale) = (seed & 1 == 0, seed & 2 == 0, seed & 4 == 0);
     let (mut rng, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::new().await?);
     let (victim, context) = (rng.random_range(0..NODES), format!("seed {seed}"));
     let (mut backups, mut targets) = (vec![], vec![]);
@@ -261,15 +278,15 @@ async fn lose_a_disk(seed: u64) -> Result<()> {
     let backup = if is_blank { Backup::new() } else { backups.swap_remove(rng.random_range(0..backups.len())) };
     cluster.stop(victim);
     cluster.insert((victim + 1) % NODES, rng.random_range(0..5)).await?;
-    cluster.restore(victim, &backup, is_marked).await?;
-    if is_marked && let Ok(rows) = cluster.rows_at(victim).await {
-        assert_eq!(rows.len() as i64, cluster.rows, "{context}: a stale replica served a read");
+    cluster.restore(victim, &backup, mark_stale).await?;
+    if mark_stale && let Ok(rows) = cluster.read_rows(victim).await {
+        assert_eq!(rows.len() as i64, cluster.row_count, "{context}: a stale replica served a read");
     }
     if targets.is_empty() {
         targets = cluster.split(victim).await?;
         cluster.assert_complete(&context).await?;
     }
-    cluster.reshape(victim, RepartitionOp::Merge(targets[0].clone(), targets[1].clone())).await?;
+    cluster.repartition(victim, RepartitionOp::Merge(targets[0].clone(), targets[1].clone())).await?;
     cluster.assert_complete(&context).await?;
     cluster.insert(victim, 5).await?;
     cluster.converge(victim).await?;
@@ -277,15 +294,15 @@ async fn lose_a_disk(seed: u64) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_lost_or_restored_disk_loses_no_row_before_or_after_a_split() {
+async fn lost_or_restored_disk_loses_no_rows_before_or_after_split() {
     let seeds: u64 = std::env::var("ATOLL_LEADERLESS_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(8);
     for seed in 0..seeds {
-        lose_a_disk(seed).await.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        run_disk_loss_scenario(seed).await.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
 
 #[tokio::test]
-async fn a_restored_replica_keeps_the_writes_that_only_it_has() -> Result<()> {
+async fn restored_replica_retains_unreplicated_writes() -> Result<()> {
     let mut cluster = Cluster::new().await?;
     cluster.insert(2, 10).await?;
     cluster.converge(0).await?;
@@ -299,7 +316,7 @@ async fn a_restored_replica_keeps_the_writes_that_only_it_has() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_replica_from_before_a_change_of_the_definition_is_rebuilt() -> Result<()> {
+async fn rebuilds_replica_restored_from_before_schema_change() -> Result<()> {
     let mut cluster = Cluster::new().await?;
     cluster.insert(0, 10).await?;
     let mut backups = vec![];
@@ -308,53 +325,57 @@ async fn a_replica_from_before_a_change_of_the_definition_is_rebuilt() -> Result
         backups.push(cluster.backup(2)?);
         let before = table_of(&cluster.catalog);
         let index = NewIndex { name: None, columns: vec![column.into()], unique: false, constraint: false };
-        let next = cluster.catalog.apply(&CatalogCommand::CreateIndex { table: "t".to_owned(), index })?;
-        let table = table_of(&next);
-        for at in 0..NODES {
-            let branch = cluster.nodes[at].engine.site(cluster.sites[at])?.begin(BranchOptions::default()).await?;
+        let next_catalog = cluster.catalog.apply(&CatalogCommand::CreateIndex { table: "t".to_owned(), index })?;
+        let table = table_of(&next_catalog);
+        for node_index in 0..NODES {
+            let branch = cluster.nodes[node_index]
+                .engine
+                .site(cluster.sites[node_index])?
+                .begin(BranchOptions::default())
+                .await?;
             for fragment in &table.fragments {
-                let replica = cluster.replica(at, &table, fragment.id);
+                let replica = cluster.replica(node_index, &table, fragment.id);
                 branch.define(&replica, Some(&*before)).await?;
                 branch.build_index(&replica, table.indexes[before.indexes.len()].id).await?;
             }
             branch.commit().await?;
         }
-        cluster.publish(next);
+        cluster.publish(next_catalog);
     }
     // Rebuild first from an intact replica, then by accepting the data loss.
-    for lost in [2..NODES, 0..NODES] {
-        lost.clone().for_each(|at| cluster.stop(at));
-        for at in lost {
-            let backup = if at == 2 { backups[1].clone() } else { Backup::new() };
-            cluster.restore(at, &backup, true).await?;
+    for lost_nodes in [2..NODES, 0..NODES] {
+        lost_nodes.clone().for_each(|node_index| cluster.stop(node_index));
+        for node_index in lost_nodes {
+            let backup = if node_index == 2 { backups[1].clone() } else { Backup::new() };
+            cluster.restore(node_index, &backup, true).await?;
         }
         cluster.accept_loss().await?;
         cluster.converge(0).await?;
-        let (table, mut indexed) = (table_of(&cluster.catalog), 0);
+        let (table, mut indexed_rows) = (table_of(&cluster.catalog), 0);
         let branch = cluster.nodes[2].engine.site(cluster.sites[2])?.begin(BranchOptions::default()).await?;
         for fragment in &table.fragments {
             let (index, range) = (Some(table.indexes[1].id), KeyRange::ALL);
             let request = ScanRequest { columns: vec![0], index, range, reverse: false, limit: None, batch_size: 64 };
             let batches: Vec<_> = branch.scan(&cluster.replica(2, &table, fragment.id), request)?.try_collect().await?;
-            indexed += batches.iter().map(|batch| batch.num_rows()).sum::<usize>();
+            indexed_rows += batches.iter().map(|batch| batch.num_rows()).sum::<usize>();
         }
-        assert_eq!(indexed, 10);
+        assert_eq!(indexed_rows, 10);
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn without_a_good_replica_nothing_serves_until_the_loss_is_accepted() -> Result<()> {
+async fn rejects_reads_without_intact_replica_until_loss_is_accepted() -> Result<()> {
     let mut cluster = Cluster::new().await?;
     cluster.insert(2, 20).await?;
     cluster.split(0).await?;
     cluster.converge(0).await?;
     assert_eq!(cluster.accept_loss().await?, 0, "all replicas are intact");
-    (0..NODES).for_each(|at| cluster.stop(at));
-    for at in 0..2 {
-        cluster.insert(at, 10).await?;
-        let backup = cluster.backup(at)?;
-        cluster.restore(at, &backup, true).await?;
+    (0..NODES).for_each(|node_index| cluster.stop(node_index));
+    for node_index in 0..2 {
+        cluster.insert(node_index, 10).await?;
+        let backup = cluster.backup(node_index)?;
+        cluster.restore(node_index, &backup, true).await?;
     }
     let table = table_of(&cluster.catalog);
     let first = &table.fragments[0];
@@ -366,10 +387,10 @@ async fn without_a_good_replica_nothing_serves_until_the_loss_is_accepted() -> R
     assert!(error.message().contains(&first.name), "{error}");
 
     cluster.restore(2, &Backup::new(), true).await?;
-    for at in 0..NODES {
-        let error = cluster.rows_at(at).await.expect_err("the replica is stale");
+    for node_index in 0..NODES {
+        let error = cluster.read_rows(node_index).await.expect_err("the replica is stale");
         assert!(table.fragments.iter().any(|fragment| error.message().contains(&fragment.name)), "{error}");
-        assert!(cluster.nodes[at].replicator.converge(first.id, &cluster.sites).await.is_err());
+        assert!(cluster.nodes[node_index].replicator.converge(first.id, &cluster.sites).await.is_err());
     }
     assert_eq!(cluster.accept_loss().await?, table.fragments.len());
     cluster.converge(0).await?;

@@ -19,15 +19,15 @@ mod tombstones;
 use atoll_model::Conflict;
 use simulation::{Defect, Simulation};
 
-const RULES: [Conflict; 3] = [Conflict::Crdt, Conflict::Lww, Conflict::Vector];
+const CONFLICT_MODES: [Conflict; 3] = [Conflict::Crdt, Conflict::Lww, Conflict::Vector];
 
-async fn run(seed: u64, conflict: Conflict, defect: Defect) -> Result<simulation::Counts, String> {
+async fn run_simulation(seed: u64, conflict: Conflict, defect: Defect) -> Result<simulation::ScenarioCounts, String> {
     let outcome = async {
-        let mut world = Simulation::new(seed, conflict, defect)?;
+        let mut simulation = Simulation::new(seed, conflict, defect)?;
         for _ in 0..500 {
-            world.step().await?;
+            simulation.step().await?;
         }
-        world.heal().await
+        simulation.heal().await
     };
     outcome.await.map_err(|error| format!("seed {seed}, {conflict:?}: {}", error.message()))
 }
@@ -36,9 +36,15 @@ async fn run(seed: u64, conflict: Conflict, defect: Defect) -> Result<simulation
 async fn replicas_converge_and_report_every_lost_update() -> Result<(), String> {
     let seeds = std::env::var("ATOLL_LEADERLESS_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(18);
     let mut total = [0; 5];
-    for (seed, conflict) in (0..seeds).zip(RULES.into_iter().cycle()) {
-        let counts = run(seed, conflict, Defect::None).await?;
-        let counts = [counts.losses, counts.forgotten, counts.wiped, counts.done_twice, counts.stood_in];
+    for (seed, conflict) in (0..seeds).zip(CONFLICT_MODES.into_iter().cycle()) {
+        let counts = run_simulation(seed, conflict, Defect::None).await?;
+        let counts = [
+            counts.lost_updates,
+            counts.purged_tombstones,
+            counts.wiped_disks,
+            counts.duplicate_executions,
+            counts.stand_in_transfers,
+        ];
         total.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
     }
     assert!(total.iter().all(|count| *count > 0), "some scenario never occurred: {total:?}");
@@ -48,16 +54,19 @@ async fn replicas_converge_and_report_every_lost_update() -> Result<(), String> 
 /// Verifies that the checks can fail.
 #[tokio::test]
 async fn detects_injected_defects() {
-    use Defect::{AgedTombstones, EarlyClock, Gap, LateTransfers, NoRequestIds, UnnoticedLoss};
-    for defect in [Gap, EarlyClock, AgedTombstones, LateTransfers, NoRequestIds, UnnoticedLoss] {
-        let mut found = None;
-        for (seed, conflict) in (0..100).zip(RULES[..2].iter().cycle()) {
-            found = run(seed, *conflict, defect).await.err();
-            if found.is_some() {
+    use Defect::{AgedTombstones, EarlyClockAdvance, LateTransfers, NoRequestIds, SkippedChunk, UndetectedDiskLoss};
+    for defect in [SkippedChunk, EarlyClockAdvance, AgedTombstones, LateTransfers, NoRequestIds, UndetectedDiskLoss] {
+        let mut failure = None;
+        for (seed, conflict) in (0..100).zip(CONFLICT_MODES[..2].iter().cycle()) {
+            failure = run_simulation(seed, *conflict, defect).await.err();
+            if failure.is_some() {
                 break;
             }
         }
-        println!("{defect:?}: {found:?}");
-        assert!(found.is_some_and(|found| found.contains(simulation::BROKEN)), "{defect:?} was not detected");
+        println!("{defect:?}: {failure:?}");
+        assert!(
+            failure.is_some_and(|failure| failure.contains(simulation::CHECK_FAILURE_PREFIX)),
+            "{defect:?} was not detected"
+        );
     }
 }

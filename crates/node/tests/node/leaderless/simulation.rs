@@ -21,7 +21,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Prefix of the message of every failed check.
-pub(super) const BROKEN: &str = "broken:";
+pub(super) const CHECK_FAILURE_PREFIX: &str = "broken:";
 
 const REPLICAS: usize = 3;
 const STAND_IN: usize = REPLICAS;
@@ -33,25 +33,25 @@ const KEYS: usize = 4;
 pub(super) enum Defect {
     None,
     /// A chunk of a transfer is skipped.
-    Gap,
+    SkippedChunk,
     /// The clock advances after the first chunk of a transfer instead of the last.
-    EarlyClock,
+    EarlyClockAdvance,
     /// Tombstones are purged by age, whether or not all replicas have them.
     AgedTombstones,
     /// A transfer is accepted even if tombstones were purged since it was read.
     LateTransfers,
     NoRequestIds,
     /// A replica that has lost its disk continues as if it were new.
-    UnnoticedLoss,
+    UndetectedDiskLoss,
 }
 
 #[derive(Default)]
-pub(super) struct Counts {
-    pub(super) losses: usize,
-    pub(super) forgotten: usize,
-    pub(super) wiped: usize,
-    pub(super) done_twice: usize,
-    pub(super) stood_in: usize,
+pub(super) struct ScenarioCounts {
+    pub(super) lost_updates: usize,
+    pub(super) purged_tombstones: usize,
+    pub(super) wiped_disks: usize,
+    pub(super) duplicate_executions: usize,
+    pub(super) stand_in_transfers: usize,
 }
 
 /// An acknowledged write. It set the row's value to its own index, and added 1 to the counter.
@@ -59,25 +59,25 @@ struct Write {
     key: usize,
     site: usize,
     position: u64,
-    deletes: bool,
-    seen: BTreeSet<usize>,
+    is_deletion: bool,
+    observed_writes: BTreeSet<usize>,
 }
 
 struct Transfer {
-    asked: TransferRequest,
-    head: TransferHeader,
+    request: TransferRequest,
+    header: TransferHeader,
     items: VecDeque<TransferItem>,
     /// The writes that the sender had applied.
-    seen: BTreeSet<usize>,
-    hidden: Vec<usize>,
-    is_begun: bool,
+    sender_writes: BTreeSet<usize>,
+    absent_keys: Vec<usize>,
+    is_started: bool,
 }
 
 #[derive(Default)]
 struct SimulatedReplica {
-    seen: BTreeSet<usize>,
+    applied_writes: BTreeSet<usize>,
     peer_progress: [Option<ReplicaProgress>; REPLICAS + 1],
-    floor: GcTracker,
+    gc_tracker: GcTracker,
     transfer: Option<Transfer>,
     is_wiped: bool,
 }
@@ -91,24 +91,24 @@ pub(super) struct Simulation {
     /// Progress reports in transit: sender, receiver and progress.
     in_flight: Vec<(usize, usize, ReplicaProgress)>,
     /// Abandoned transfers that may still arrive, each with its receiver's index.
-    late: Vec<(usize, Transfer)>,
+    delayed_transfers: Vec<(usize, Transfer)>,
     partitioned: Option<usize>,
     writes: Vec<Write>,
     requests: usize,
-    counts: Counts,
+    counts: ScenarioCounts,
     _directory: tempfile::TempDir,
 }
 
-fn site(at: usize) -> SiteId {
-    SiteId(at as u32 + 1)
+fn site(replica_index: usize) -> SiteId {
+    SiteId(replica_index as u32 + 1)
 }
 
-fn place(at: usize) -> AllocationStatus {
-    if at == STAND_IN { AllocationStatus::Unallocated } else { AllocationStatus::Serving }
+fn allocation_status(replica_index: usize) -> AllocationStatus {
+    if replica_index == STAND_IN { AllocationStatus::Unallocated } else { AllocationStatus::Serving }
 }
 
-fn check(holds: bool, describe: impl FnOnce() -> String) -> Result<()> {
-    if holds { Ok(()) } else { Err(Error::internal(format!("{BROKEN} {}", describe()))) }
+fn check(condition: bool, describe: impl FnOnce() -> String) -> Result<()> {
+    if condition { Ok(()) } else { Err(Error::internal(format!("{CHECK_FAILURE_PREFIX} {}", describe()))) }
 }
 
 /// Returns table `(k, v)` with an index on `v`, plus a counter column `n` for `crdt`.
@@ -142,11 +142,11 @@ impl Simulation {
             table: table(conflict)?,
             replicas: Default::default(),
             in_flight: vec![],
-            late: vec![],
+            delayed_transfers: vec![],
             partitioned: None,
             writes: vec![],
             requests: 0,
-            counts: Counts::default(),
+            counts: ScenarioCounts::default(),
             _directory: directory,
         })
     }
@@ -155,75 +155,84 @@ impl Simulation {
         self.table.leaderless().map(|options| options.conflict)
     }
 
-    fn at(&self, at: usize) -> Replica {
-        Replica { site: site(at), fragment: self.table.fragments[0].id, table: self.table.clone() }
+    fn replica(&self, replica_index: usize) -> Replica {
+        Replica { site: site(replica_index), fragment: self.table.fragments[0].id, table: self.table.clone() }
     }
 
-    fn standing(&self, at: usize) -> Result<ReplicaProgress> {
-        Ok(self.engine.progress(&self.at(at))?.0)
+    fn progress(&self, replica_index: usize) -> Result<ReplicaProgress> {
+        Ok(self.engine.progress(&self.replica(replica_index))?.0)
     }
 
-    fn reaches(&self, a: usize, b: usize) -> bool {
+    fn is_connected(&self, a: usize, b: usize) -> bool {
         self.partitioned != Some(a) && self.partitioned != Some(b)
     }
 
-    async fn row(&self, at: usize, key: usize) -> Result<Option<Row>> {
-        self.engine.site(site(at))?.read(&self.at(at), &[Value::Int8(key as i64)], &[]).await
+    async fn row(&self, replica_index: usize, key: usize) -> Result<Option<Row>> {
+        self.engine.site(site(replica_index))?.read(&self.replica(replica_index), &[Value::Int8(key as i64)], &[]).await
     }
 
     pub(super) async fn step(&mut self) -> Result<()> {
-        let (at, any) = (self.rng.random_range(0..REPLICAS), self.rng.random_range(0..=STAND_IN));
+        let (replica_index, replica_or_stand_in) =
+            (self.rng.random_range(0..REPLICAS), self.rng.random_range(0..=STAND_IN));
         match self.rng.random_range(0..100) {
             0..10 => {
                 let key = self.rng.random_range(1..KEYS);
-                self.write(at, key, None).await?;
+                self.write(replica_index, key, None).await?;
             }
-            10..13 if self.conflict() == Some(Conflict::Crdt) => self.request(at).await?,
-            10..30 => self.report_progress(any)?,
-            30..42 => self.follow(any).await?,
-            42..74 => self.receive_piece(any).await?,
-            74..90 => self.forget(at).await?,
-            90..93 => self.late.extend(self.replicas[any].transfer.take().map(|transfer| (any, transfer))),
+            10..13 if self.conflict() == Some(Conflict::Crdt) => self.send_request_with_retries(replica_index).await?,
+            10..30 => self.report_progress(replica_or_stand_in)?,
+            30..42 => self.synchronize(replica_or_stand_in).await?,
+            42..74 => self.receive_chunk(replica_or_stand_in).await?,
+            74..90 => self.collect_garbage(replica_index).await?,
+            90..93 => self.delayed_transfers.extend(
+                self.replicas[replica_or_stand_in].transfer.take().map(|transfer| (replica_or_stand_in, transfer)),
+            ),
             93..96 => self.receive_late_transfer().await?,
-            96..98 => self.partitioned = self.rng.random_bool(0.4).then_some(at),
-            98 => self.stand_in(at).await?,
-            _ => self.wipe(at).await?,
+            96..98 => self.partitioned = self.rng.random_bool(0.4).then_some(replica_index),
+            98 => self.start_stand_in_transfer(replica_index).await?,
+            _ => self.wipe(replica_index).await?,
         }
-        (0..REPLICAS).try_for_each(|at| self.check_clock(at))
+        (0..REPLICAS).try_for_each(|replica_index| self.check_clock(replica_index))
     }
 
-    fn check_clock(&self, at: usize) -> Result<()> {
-        let (ReplicaProgress { clock, horizon, .. }, seen) = (self.standing(at)?, &self.replicas[at].seen);
+    fn check_clock(&self, replica_index: usize) -> Result<()> {
+        let (ReplicaProgress { clock, horizon, .. }, applied_writes) =
+            (self.progress(replica_index)?, &self.replicas[replica_index].applied_writes);
         let is_beyond = |write: &Write| write.position > horizon.get(site(write.site));
-        let shows_more = seen.iter().any(|number| is_beyond(&self.writes[*number]));
-        check(!shows_more, || format!("replica {at} has a write beyond its horizon"))?;
+        let exceeds_horizon = applied_writes.iter().any(|write_index| is_beyond(&self.writes[*write_index]));
+        check(!exceeds_horizon, || format!("replica {replica_index} has a write beyond its horizon"))?;
         let is_covered = |(_, write): &(usize, &Write)| write.position <= clock.get(site(write.site));
-        let lacking = self.writes.iter().enumerate().filter(is_covered).find(|(number, _)| !seen.contains(number));
-        check(lacking.is_none(), || format!("the clock of replica {at} covers a write that it lacks"))
+        let missing_write = self
+            .writes
+            .iter()
+            .enumerate()
+            .filter(is_covered)
+            .find(|(write_index, _)| !applied_writes.contains(write_index));
+        check(missing_write.is_none(), || format!("the clock of replica {replica_index} covers a write that it lacks"))
     }
 
     /// Writes a row, and returns true if the write was applied.
-    async fn write(&mut self, at: usize, key: usize, request: Option<&str>) -> Result<bool> {
-        if self.replicas[at].is_wiped {
+    async fn write(&mut self, replica_index: usize, key: usize, request_id: Option<&str>) -> Result<bool> {
+        if self.replicas[replica_index].is_wiped {
             return Ok(false);
         }
-        let (replica, number, k) = (self.at(at), self.writes.len(), Value::Int8(key as i64));
-        let branch = self.engine.site(site(at))?.begin(BranchOptions::default()).await?;
+        let (replica, write_index, k) = (self.replica(replica_index), self.writes.len(), Value::Int8(key as i64));
+        let branch = self.engine.site(site(replica_index))?.begin(BranchOptions::default()).await?;
         let old = branch.lock(&replica, &[vec![k.clone()]], LockMode::Exclusive, LockWait::Wait).await?.remove(0).row;
-        let mut new = vec![k, Value::Int8(number as i64)];
+        let mut new = vec![k, Value::Int8(write_index as i64)];
         new.extend(match self.conflict() {
             Some(Conflict::Crdt) => Some(Value::Int8(old.as_ref().and_then(|old| old[2].as_i64()).unwrap_or(0) + 1)),
             Some(Conflict::Vector) => Some(Value::Null),
             _ => None,
         });
-        let deletes = old.is_some() && key > 0 && self.rng.random_bool(0.5);
+        let is_deletion = old.is_some() && key > 0 && self.rng.random_bool(0.5);
         let change = match old {
             None => RowChange::Insert(new),
-            Some(old) if deletes => RowChange::Delete(old),
+            Some(old) if is_deletion => RowChange::Delete(old),
             Some(old) => RowChange::Update { old, new },
         };
-        let outcome = match request.filter(|_| self.defect != Defect::NoRequestIds) {
-            Some(request) => branch.apply_once(&replica, vec![change], request).await,
+        let outcome = match request_id.filter(|_| self.defect != Defect::NoRequestIds) {
+            Some(request_id) => branch.apply_once(&replica, vec![change], request_id).await,
             None => branch.apply(&replica, vec![change]).await,
         };
         match outcome {
@@ -231,124 +240,146 @@ impl Simulation {
             Err(error) if error.kind() == ErrorKind::SiteUnavailable => return Ok(false),
             outcome => outcome?,
         }
-        let (position, seen) = (branch.commit().await?.0, self.replicas[at].seen.clone());
-        self.writes.push(Write { key, site: at, position, deletes, seen });
-        self.replicas[at].seen.insert(number);
+        let (position, applied_writes) =
+            (branch.commit().await?.0, self.replicas[replica_index].applied_writes.clone());
+        self.writes.push(Write { key, site: replica_index, position, is_deletion, observed_writes: applied_writes });
+        self.replicas[replica_index].applied_writes.insert(write_index);
         Ok(true)
     }
 
     /// Simulates a client that gets no response and retries on the same replica and on another one.
-    async fn request(&mut self, at: usize) -> Result<()> {
+    async fn send_request_with_retries(&mut self, replica_index: usize) -> Result<()> {
         let id = self.requests.to_string();
-        if self.write(at, 0, Some(&id)).await? {
+        if self.write(replica_index, 0, Some(&id)).await? {
             self.requests += 1;
-            self.write(at, 0, Some(&id)).await?;
-            self.counts.done_twice += usize::from(self.write((at + 1) % REPLICAS, 0, Some(&id)).await?);
+            self.write(replica_index, 0, Some(&id)).await?;
+            self.counts.duplicate_executions +=
+                usize::from(self.write((replica_index + 1) % REPLICAS, 0, Some(&id)).await?);
         }
         Ok(())
     }
 
     /// Sends a replica's progress to the others, and delivers a random subset of the reports in transit.
     fn report_progress(&mut self, from: usize) -> Result<()> {
-        let standing = self.standing(from)?;
-        let reached: Vec<usize> = (0..=STAND_IN).filter(|to| *to != from && self.reaches(from, *to)).collect();
-        self.in_flight.extend(reached.into_iter().map(|to| (from, to, standing.clone())));
-        for (from, to, standing) in std::mem::take(&mut self.in_flight) {
+        let progress = self.progress(from)?;
+        let receivers: Vec<usize> = (0..=STAND_IN).filter(|to| *to != from && self.is_connected(from, *to)).collect();
+        self.in_flight.extend(receivers.into_iter().map(|to| (from, to, progress.clone())));
+        for (from, to, progress) in std::mem::take(&mut self.in_flight) {
             if self.rng.random_bool(0.2) {
-                self.in_flight.push((from, to, standing.clone()));
+                self.in_flight.push((from, to, progress.clone()));
             }
             if self.rng.random_bool(0.85) {
-                self.replicas[to].peer_progress[from] = Some(standing);
+                self.replicas[to].peer_progress[from] = Some(progress);
             }
         }
         Ok(())
     }
 
-    fn others(&self, at: usize) -> Vec<PeerReplica> {
-        let other = |(other, standing): (usize, &Option<ReplicaProgress>)| PeerReplica {
+    fn peers(&self, replica_index: usize) -> Vec<PeerReplica> {
+        let other = |(other, progress): (usize, &Option<ReplicaProgress>)| PeerReplica {
             site: site(other),
-            status: place(other),
-            state: standing.clone(),
-            is_followed: self.reaches(other, at),
+            status: allocation_status(other),
+            state: progress.clone(),
+            can_pull_from: self.is_connected(other, replica_index),
         };
-        self.replicas[at].peer_progress.iter().enumerate().filter(|(other, _)| *other != at).map(other).collect()
+        self.replicas[replica_index]
+            .peer_progress
+            .iter()
+            .enumerate()
+            .filter(|(other, _)| *other != replica_index)
+            .map(other)
+            .collect()
     }
 
-    async fn follow(&mut self, at: usize) -> Result<()> {
-        if self.replicas[at].transfer.is_some() {
+    async fn synchronize(&mut self, replica_index: usize) -> Result<()> {
+        if self.replicas[replica_index].transfer.is_some() {
             return Ok(());
         }
-        match next_sync_action(site(at), place(at), &self.standing(at)?, &self.others(at)) {
-            Some(SyncAction::Pull(source, asked)) => self.start_transfer(at, source.0 as usize - 1, asked).await,
-            Some(SyncAction::MarkVoid) if self.defect != Defect::UnnoticedLoss => {
-                self.engine.mark_void(&self.at(at)).await
+        match next_sync_action(
+            site(replica_index),
+            allocation_status(replica_index),
+            &self.progress(replica_index)?,
+            &self.peers(replica_index),
+        ) {
+            Some(SyncAction::Pull(source, request)) => {
+                self.start_transfer(replica_index, source.0 as usize - 1, request).await
+            }
+            Some(SyncAction::MarkInvalid) if self.defect != Defect::UndetectedDiskLoss => {
+                self.engine.mark_invalid(&self.replica(replica_index)).await
             }
             Some(SyncAction::Discard) => {
-                self.replicas[at].seen.clear();
-                self.engine.discard(&self.at(at)).await
+                self.replicas[replica_index].applied_writes.clear();
+                self.engine.discard(&self.replica(replica_index)).await
             }
             _ => Ok(()),
         }
     }
 
-    async fn start_transfer(&mut self, at: usize, source: usize, asked: TransferRequest) -> Result<()> {
-        if let TransferRequest::Since(clock) = &asked
+    async fn start_transfer(&mut self, replica_index: usize, source: usize, request: TransferRequest) -> Result<()> {
+        if let TransferRequest::Since(clock) = &request
             && source != STAND_IN
-            && self.defect != Defect::UnnoticedLoss
-            && self.engine.has_lost(&self.at(source), clock)?
+            && self.defect != Defect::UndetectedDiskLoss
+            && self.engine.has_lost(&self.replica(source), clock)?
         {
             self.replicas[source].transfer = None;
-            return self.engine.mark_void(&self.at(source)).await;
+            return self.engine.mark_invalid(&self.replica(source)).await;
         }
         // A replica that has lost its disk looks new until it detects the loss. A replica under backfill does not pull
         // from such a source, because the source has none of its earlier writes.
-        if !place(source).is_complete(self.standing(source)?.role)
-            && self.standing(source)?.role != ReplicaRole::StandIn
+        if !allocation_status(source).is_complete(self.progress(source)?.role)
+            && self.progress(source)?.role != ReplicaRole::StandIn
         {
             return Ok(());
         }
-        let (head, pieces) = match self.engine.send(&self.at(source), &asked) {
+        let (header, chunks) = match self.engine.send(&self.replica(source), &request) {
             Ok(Some(transfer)) => transfer,
-            Ok(None) if at != STAND_IN && self.defect == Defect::None => {
-                return self.engine.mark_void(&self.at(at)).await;
+            Ok(None) if replica_index != STAND_IN && self.defect == Defect::None => {
+                return self.engine.mark_invalid(&self.replica(replica_index)).await;
             }
             Ok(None) => return Ok(()),
             Err(error) if error.kind() == ErrorKind::SiteUnavailable => return Ok(()),
             Err(error) => return Err(error),
         };
-        let items = pieces.collect::<Result<Vec<TransferChunk>>>()?.into_iter().flat_map(|piece| piece.items).collect();
-        let mut hidden = vec![];
+        let items = chunks.collect::<Result<Vec<TransferChunk>>>()?.into_iter().flat_map(|chunk| chunk.items).collect();
+        let mut absent_keys = vec![];
         for key in 0..KEYS {
-            hidden.extend(self.row(source, key).await?.is_none().then_some(key));
+            absent_keys.extend(self.row(source, key).await?.is_none().then_some(key));
         }
-        let seen = self.replicas[source].seen.clone();
-        let is_wanted = !(at == STAND_IN && head.is_whole);
-        self.replicas[at].transfer =
-            is_wanted.then_some(Transfer { asked, head, items, seen, hidden, is_begun: false });
+        let applied_writes = self.replicas[source].applied_writes.clone();
+        let is_accepted = !(replica_index == STAND_IN && header.is_full);
+        self.replicas[replica_index].transfer = is_accepted.then_some(Transfer {
+            request,
+            header,
+            items,
+            sender_writes: applied_writes,
+            absent_keys,
+            is_started: false,
+        });
         Ok(())
     }
 
     /// Applies the next chunk of a replica's transfer.
-    async fn receive_piece(&mut self, at: usize) -> Result<()> {
-        let Some(mut transfer) = self.replicas[at].transfer.take() else { return Ok(()) };
-        if self.merge(at, &mut transfer).await? {
-            self.replicas[at].transfer = Some(transfer);
+    async fn receive_chunk(&mut self, replica_index: usize) -> Result<()> {
+        let Some(mut transfer) = self.replicas[replica_index].transfer.take() else { return Ok(()) };
+        if self.merge(replica_index, &mut transfer).await? {
+            self.replicas[replica_index].transfer = Some(transfer);
         }
         Ok(())
     }
 
     /// Merges one chunk of a transfer. Returns true if more chunks follow.
-    async fn merge(&mut self, at: usize, transfer: &mut Transfer) -> Result<bool> {
-        let (replica, begins_anew) = (self.at(at), !matches!(transfer.asked, TransferRequest::Since(_)));
-        if begins_anew && !std::mem::replace(&mut transfer.is_begun, true) {
-            self.engine.clear(&replica, &transfer.head.standing.clock).await?;
-            self.replicas[at].seen.clear();
-            self.replicas[at].floor.reset();
+    async fn merge(&mut self, replica_index: usize, transfer: &mut Transfer) -> Result<bool> {
+        let (replica, replaces_contents) =
+            (self.replica(replica_index), !matches!(transfer.request, TransferRequest::Since(_)));
+        if replaces_contents && !std::mem::replace(&mut transfer.is_started, true) {
+            self.engine.clear(&replica, &transfer.header.progress.clock).await?;
+            self.replicas[replica_index].applied_writes.clear();
+            self.replicas[replica_index].gc_tracker.reset();
         }
-        if self.defect == Defect::Gap && transfer.items.len() > 2 {
+        if self.defect == Defect::SkippedChunk && transfer.items.len() > 2 {
             transfer.items.pop_front();
         }
-        let (item, mut head) = (transfer.items.pop_front(), transfer.head.clone());
+        let (item, mut header) = (transfer.items.pop_front(), transfer.header.clone());
         let key = item
             .as_ref()
             .filter(|item| item.kind == TransferItemKind::Row)
@@ -356,165 +387,192 @@ impl Simulation {
             .map(|k| usize::from(*k));
         let is_last = transfer.items.is_empty();
         if self.defect == Defect::LateTransfers {
-            head.standing.clock.join(&self.standing(at)?.floor);
+            header.progress.clock.join(&self.progress(replica_index)?.floor);
         }
-        let piece =
-            TransferChunk { items: item.into_iter().collect(), is_last: is_last || self.defect == Defect::EarlyClock };
-        match self.engine.merge(&replica, &transfer.asked, &head, piece).await {
+        let chunk = TransferChunk {
+            items: item.into_iter().collect(),
+            is_last: is_last || self.defect == Defect::EarlyClockAdvance,
+        };
+        match self.engine.merge(&replica, &transfer.request, &header, chunk).await {
             Err(error) if error.kind() == ErrorKind::SerializationFailure => return Ok(false),
             outcome => outcome?,
         }
         // Two kinds of writes count as received although no row is sent: writes to purged rows and, on a stand-in,
         // writes that precede its log because all replicas already had them.
         let is_covered_write = |write: &Write| {
-            let is_forgotten = transfer.hidden.contains(&write.key)
-                && (head.is_whole || write.position <= head.standing.floor.get(site(write.site)));
-            let is_before = at == STAND_IN && write.position <= head.standing.logged_since.get(site(write.site));
-            Some(write.key) == key || (is_last && (is_forgotten || is_before))
+            let is_purged = transfer.absent_keys.contains(&write.key)
+                && (header.is_full || write.position <= header.progress.floor.get(site(write.site)));
+            let precedes_log =
+                replica_index == STAND_IN && write.position <= header.progress.logged_since.get(site(write.site));
+            Some(write.key) == key || (is_last && (is_purged || precedes_log))
         };
-        self.replicas[at].seen.extend(transfer.seen.iter().filter(|number| is_covered_write(&self.writes[**number])));
-        self.replicas[at].is_wiped &= !(is_last && begins_anew);
+        self.replicas[replica_index]
+            .applied_writes
+            .extend(transfer.sender_writes.iter().filter(|write_index| is_covered_write(&self.writes[**write_index])));
+        self.replicas[replica_index].is_wiped &= !(is_last && replaces_contents);
         Ok(!is_last)
     }
 
     /// Delivers the rest of a transfer that was abandoned long ago.
     async fn receive_late_transfer(&mut self) -> Result<()> {
-        if self.late.is_empty() {
+        if self.delayed_transfers.is_empty() {
             return Ok(());
         }
-        let (at, mut transfer) = self.late.swap_remove(self.rng.random_range(0..self.late.len()));
-        let is_plain = matches!(transfer.asked, TransferRequest::Since(_))
-            && at != STAND_IN
-            && self.replicas[at].transfer.is_none();
-        while is_plain && !self.replicas[at].is_wiped && self.merge(at, &mut transfer).await? {}
+        let (replica_index, mut transfer) =
+            self.delayed_transfers.swap_remove(self.rng.random_range(0..self.delayed_transfers.len()));
+        let is_deliverable = matches!(transfer.request, TransferRequest::Since(_))
+            && replica_index != STAND_IN
+            && self.replicas[replica_index].transfer.is_none();
+        while is_deliverable
+            && !self.replicas[replica_index].is_wiped
+            && self.merge(replica_index, &mut transfer).await?
+        {}
         Ok(())
     }
 
-    async fn forget(&mut self, at: usize) -> Result<()> {
-        let (replica, others) = (self.at(at), self.others(at));
-        let (own, now) = self.engine.progress(&replica)?;
-        if !place(at).is_complete(own.role) {
+    async fn collect_garbage(&mut self, replica_index: usize) -> Result<()> {
+        let (replica, peers) = (self.replica(replica_index), self.peers(replica_index));
+        let (progress, now) = self.engine.progress(&replica)?;
+        if !allocation_status(replica_index).is_complete(progress.role) {
             return Ok(());
         }
-        let mut forget = self.replicas[at].floor.step(site(at), &own, now, &others);
+        let mut gc_bounds = self.replicas[replica_index].gc_tracker.step(site(replica_index), &progress, now, &peers);
         if self.defect == Defect::AgedTombstones {
-            forget = GcBounds { deletions: Some((now, own.floor.clone())), ..forget };
+            gc_bounds = GcBounds { deletions: Some((now, progress.floor.clone())), ..gc_bounds };
         }
         // Occasionally trim the whole log, as its expiry would, so that lagging replicas need a full transfer.
         if self.rng.random_bool(0.03) {
-            forget.log = own.clock;
+            gc_bounds.log = progress.clock;
         }
         let before = self.engine.tombstones(&replica)?;
-        self.engine.collect_garbage(&replica, &forget).await?;
-        self.counts.forgotten += (before - self.engine.tombstones(&replica)?) as usize;
+        self.engine.collect_garbage(&replica, &gc_bounds).await?;
+        self.counts.purged_tombstones += (before - self.engine.tombstones(&replica)?) as usize;
         Ok(())
     }
 
-    async fn stand_in(&mut self, source: usize) -> Result<()> {
-        let own = self.standing(STAND_IN)?;
-        self.counts.stood_in += 1;
+    async fn start_stand_in_transfer(&mut self, source: usize) -> Result<()> {
+        let progress = self.progress(STAND_IN)?;
+        self.counts.stand_in_transfers += 1;
         self.start_transfer(
             STAND_IN,
             source,
-            if own.role == ReplicaRole::StandIn { TransferRequest::Since(own.clock) } else { TransferRequest::Log },
+            if progress.role == ReplicaRole::StandIn {
+                TransferRequest::Since(progress.clock)
+            } else {
+                TransferRequest::Log
+            },
         )
         .await
     }
 
     /// Wipes a replica's disk, but only if the other replicas have all of its writes. Otherwise those writes would be
     /// lost by design.
-    async fn wipe(&mut self, at: usize) -> Result<()> {
-        let own = self.standing(at)?.clock;
+    async fn wipe(&mut self, replica_index: usize) -> Result<()> {
+        let clock = self.progress(replica_index)?.clock;
         for other in 0..REPLICAS {
-            if self.replicas[other].is_wiped || self.standing(other)?.clock.get(site(at)) < own.get(site(at)).max(1) {
+            if self.replicas[other].is_wiped
+                || self.progress(other)?.clock.get(site(replica_index)) < clock.get(site(replica_index)).max(1)
+            {
                 return Ok(());
             }
         }
-        self.engine.discard(&self.at(at)).await?;
-        self.replicas[at] =
-            SimulatedReplica { is_wiped: self.defect != Defect::UnnoticedLoss, ..SimulatedReplica::default() };
-        self.late.retain(|(to, _)| *to != at);
-        self.counts.wiped += 1;
+        self.engine.discard(&self.replica(replica_index)).await?;
+        self.replicas[replica_index] =
+            SimulatedReplica { is_wiped: self.defect != Defect::UndetectedDiskLoss, ..SimulatedReplica::default() };
+        self.delayed_transfers.retain(|(to, _)| *to != replica_index);
+        self.counts.wiped_disks += 1;
         Ok(())
     }
 
     /// Heals the partition, lets the replicas converge, and checks the final state.
-    pub(super) async fn heal(mut self) -> Result<Counts> {
+    pub(super) async fn heal(mut self) -> Result<ScenarioCounts> {
         self.partitioned = None;
         for round in 0..12 {
-            for at in 0..=STAND_IN {
+            for replica_index in 0..=STAND_IN {
                 for other in 0..=STAND_IN {
-                    self.replicas[at].peer_progress[other] = Some(self.standing(other)?);
+                    self.replicas[replica_index].peer_progress[other] = Some(self.progress(other)?);
                 }
-                self.follow(at).await?;
-                while self.replicas[at].transfer.is_some() {
-                    self.receive_piece(at).await?;
+                self.synchronize(replica_index).await?;
+                while self.replicas[replica_index].transfer.is_some() {
+                    self.receive_chunk(replica_index).await?;
                 }
-                self.forget(at).await?;
+                self.collect_garbage(replica_index).await?;
             }
-            while round == 9 && !self.late.is_empty() {
+            while round == 9 && !self.delayed_transfers.is_empty() {
                 self.receive_late_transfer().await?;
             }
         }
-        let mut lost = BTreeSet::new();
-        for at in 0..REPLICAS {
-            let (own, first) = (self.standing(at)?, self.standing(0)?);
-            check(own.clock == first.clock && own.role != ReplicaRole::Void, || {
-                format!("replica {at} has not caught up")
+        let mut lost_writes = BTreeSet::new();
+        for replica_index in 0..REPLICAS {
+            let (progress, first) = (self.progress(replica_index)?, self.progress(0)?);
+            check(progress.clock == first.clock && progress.role != ReplicaRole::Invalid, || {
+                format!("replica {replica_index} has not caught up")
             })?;
-            check(self.engine.tombstones(&self.at(at))? == 0, || format!("replica {at} still has tombstones"))?;
+            check(self.engine.tombstones(&self.replica(replica_index))? == 0, || {
+                format!("replica {replica_index} still has tombstones")
+            })?;
             let mut rows = 0;
             for key in 0..KEYS {
-                let row = self.row(at, key).await?;
+                let row = self.row(replica_index, key).await?;
                 rows += usize::from(row.is_some());
                 check(row == self.row(0, key).await?, || format!("replicas differ in row {key}"))?;
             }
-            check(self.indexed(at).await? == rows, || format!("the index of replica {at} differs from its rows"))?;
-            for loss in self.engine.losses(&self.at(at))? {
-                lost.extend(loss?.0.lost.and_then(|values| values.get("v")?.parse::<usize>().ok()));
+            check(self.count_index_entries(replica_index).await? == rows, || {
+                format!("the index of replica {replica_index} differs from its rows")
+            })?;
+            for loss in self.engine.losses(&self.replica(replica_index))? {
+                lost_writes.extend(loss?.0.lost.and_then(|values| values.get("v")?.parse::<usize>().ok()));
             }
         }
-        check(self.standing(STAND_IN)?.role == ReplicaRole::Untouched, || "the stand-in was not discarded".to_owned())?;
+        check(self.progress(STAND_IN)?.role == ReplicaRole::Initial, || "the stand-in was not discarded".to_owned())?;
         for key in 0..KEYS {
-            self.check_row(key, self.row(0, key).await?.as_ref(), &lost)?;
+            self.check_row(key, self.row(0, key).await?.as_ref(), &lost_writes)?;
         }
-        Ok(Counts { losses: lost.len(), ..self.counts })
+        Ok(ScenarioCounts { lost_updates: lost_writes.len(), ..self.counts })
     }
 
-    async fn indexed(&self, at: usize) -> Result<usize> {
-        let branch = self.engine.site(site(at))?.begin(BranchOptions::default()).await?;
+    async fn count_index_entries(&self, replica_index: usize) -> Result<usize> {
+        let branch = self.engine.site(site(replica_index))?.begin(BranchOptions::default()).await?;
         let (index, range) = (Some(IndexId(1)), KeyRange::ALL);
         let request = ScanRequest { columns: vec![0], index, range, reverse: false, limit: None, batch_size: 64 };
-        branch.scan(&self.at(at), request)?.try_fold(0, |rows, batch| async move { Ok(rows + batch.num_rows()) }).await
+        branch
+            .scan(&self.replica(replica_index), request)?
+            .try_fold(0, |rows, batch| async move { Ok(rows + batch.num_rows()) })
+            .await
     }
 
-    fn check_row(&self, key: usize, row: Option<&Row>, lost: &BTreeSet<usize>) -> Result<()> {
+    fn check_row(&self, key: usize, row: Option<&Row>, lost_writes: &BTreeSet<usize>) -> Result<()> {
         let writes = || self.writes.iter().enumerate().filter(|(_, write)| write.key == key);
-        let is_known_to = |number: &usize, deletions: bool| {
-            writes().any(|(_, w)| w.seen.contains(number) && (w.deletes || !deletions))
+        let is_superseded = |write_index: &usize, only_by_deletion: bool| {
+            writes().any(|(_, w)| w.observed_writes.contains(write_index) && (w.is_deletion || !only_by_deletion))
         };
-        let values = || writes().filter(|(_, write)| !write.deletes).map(|(number, _)| number);
-        let is_shown = |number: usize| match row {
-            Some(row) if row[1] == Value::Int8(number as i64) => true,
+        let values = || writes().filter(|(_, write)| !write.is_deletion).map(|(write_index, _)| write_index);
+        let is_visible = |write_index: usize| match row {
+            Some(row) if row[1] == Value::Int8(write_index as i64) => true,
             Some(row) => {
-                matches!(row.get(2), Some(Value::Text(siblings)) if siblings.contains(&format!("\"v\": {number}}}")))
+                matches!(row.get(2), Some(Value::Text(siblings)) if siblings.contains(&format!("\"v\": {write_index}}}")))
             }
             None => false,
         };
-        for number in values() {
-            let is_overwritten = is_known_to(&number, false);
-            check(!(is_overwritten && is_shown(number)), || {
-                format!("overwritten write {number} reappeared in row {key}")
+        for write_index in values() {
+            let is_overwritten = is_superseded(&write_index, false);
+            check(!(is_overwritten && is_visible(write_index)), || {
+                format!("overwritten write {write_index} reappeared in row {key}")
             })?;
-            let is_covered_write = is_overwritten || is_shown(number) || lost.contains(&number);
-            check(is_covered_write, || format!("write {number} to row {key} was lost without being reported"))?;
+            let is_accounted_for = is_overwritten || is_visible(write_index) || lost_writes.contains(&write_index);
+            check(is_accounted_for, || format!("write {write_index} to row {key} was lost without being reported"))?;
         }
         if self.conflict() != Some(Conflict::Crdt) {
             return Ok(());
         }
-        let counted =
-            if key == 0 { self.requests } else { values().filter(|number| !is_known_to(number, true)).count() };
+        let expected_count = if key == 0 {
+            self.requests
+        } else {
+            values().filter(|write_index| !is_superseded(write_index, true)).count()
+        };
         let counter = row.and_then(|row| row[2].as_i64()).unwrap_or(0);
-        check(counter == counted as i64, || format!("the counter of row {key} is {counter}, not {counted}"))
+        check(counter == expected_count as i64, || {
+            format!("the counter of row {key} is {counter}, not {expected_count}")
+        })
     }
 }

@@ -63,25 +63,25 @@ impl Database {
         }
     }
 
-    pub async fn start_again(&mut self) -> std::io::Result<()> {
+    pub async fn restart(&mut self) -> std::io::Result<()> {
         match &mut self.server {
-            Backend::Postgres(server) => server.start_again().await,
-            Backend::Maria(server) => tokio::task::block_in_place(|| server.server.start_again()),
+            Backend::Postgres(server) => server.restart().await,
+            Backend::Maria(server) => tokio::task::block_in_place(|| server.server.restart()),
         }
     }
 
     /// Returns the number of Atoll's prepared transactions.
-    pub async fn prepared(&self) -> TestResult<i64> {
+    pub async fn prepared_count(&self) -> TestResult<i64> {
         match &self.server {
             Backend::Postgres(server) => {
                 let sql = "SELECT count(*) FROM pg_prepared_xacts WHERE starts_with(gid, 'atoll_')";
-                server.number(&self.name, sql).await.map_err(to_send_error)
+                server.query_number(&self.name, sql).await.map_err(to_send_error)
             }
             Backend::Maria(server) => {
                 let mut conn = Conn::from_url(server.url(&self.name)).await?;
-                let all: Vec<mysql_async::Row> = conn.query("XA RECOVER").await?;
+                let rows: Vec<mysql_async::Row> = conn.query("XA RECOVER").await?;
                 conn.disconnect().await?;
-                Ok(i64::try_from(all.len())?)
+                Ok(i64::try_from(rows.len())?)
             }
         }
     }
@@ -95,10 +95,10 @@ impl Database {
     }
 
     /// Runs a query that returns a single number.
-    pub async fn number(&self, sql: &str) -> TestResult<i64> {
+    pub async fn query_number(&self, sql: &str) -> TestResult<i64> {
         match &self.server {
-            Backend::Postgres(server) => server.number(&self.name, sql).await.map_err(to_send_error),
-            Backend::Maria(server) => server.number(&self.name, sql).await.map_err(to_send_error),
+            Backend::Postgres(server) => server.query_number(&self.name, sql).await.map_err(to_send_error),
+            Backend::Maria(server) => server.query_number(&self.name, sql).await.map_err(to_send_error),
         }
     }
 
@@ -120,27 +120,27 @@ impl Database {
     }
 
     /// Returns the number of all prepared transactions, including foreign ones.
-    pub async fn all_prepared(&self) -> TestResult<i64> {
+    pub async fn total_prepared_count(&self) -> TestResult<i64> {
         match &self.server {
             Backend::Postgres(server) => {
-                server.number(&self.name, "SELECT count(*) FROM pg_prepared_xacts").await.map_err(to_send_error)
+                server.query_number(&self.name, "SELECT count(*) FROM pg_prepared_xacts").await.map_err(to_send_error)
             }
-            Backend::Maria(_) => self.prepared().await,
+            Backend::Maria(_) => self.prepared_count().await,
         }
     }
 
     /// Returns the number of committed tables that store replicas.
-    pub async fn tables(&self) -> TestResult<i64> {
+    pub async fn replica_table_count(&self) -> TestResult<i64> {
         let number = match &self.server {
             Backend::Postgres(server) => {
                 let sql =
                     "SELECT count(*) FROM pg_class WHERE relkind = 'r' AND relnamespace = to_regnamespace('atoll')";
-                server.number(&self.name, sql).await
+                server.query_number(&self.name, sql).await
             }
             Backend::Maria(server) => {
                 let sql = "SELECT COUNT(*) FROM information_schema.TABLES JOIN atoll_parts \
                            ON TABLE_NAME = CONCAT('f', fragment) AND part = '' WHERE TABLE_SCHEMA = DATABASE()";
-                match server.number(&self.name, sql).await {
+                match server.query_number(&self.name, sql).await {
                     // Atoll has not created anything in this database yet.
                     Err(e) if e.to_string().contains("doesn't exist") => Ok(0),
                     number => number,

@@ -26,29 +26,29 @@ pub struct FaultInjector {
 #[derive(Default)]
 struct State {
     /// Number of steps until the fault, or `None` if none is armed.
-    left: Option<usize>,
+    steps_until_fault: Option<usize>,
     /// If set, the node pauses at the first step whose name starts with this prefix.
-    pause: Option<String>,
+    pause_prefix: Option<String>,
     /// True if the node pauses instead of crashing.
-    pauses: bool,
-    dead: bool,
+    should_pause: bool,
+    is_stopped: bool,
     steps: Vec<String>,
 }
 
 impl FaultInjector {
     /// Makes the node crash at the given step from now, counting from 0.
-    pub fn arm(&self, step: usize) {
-        *self.state.lock() = State { left: Some(step), ..State::default() };
+    pub fn crash_at(&self, step: usize) {
+        *self.state.lock() = State { steps_until_fault: Some(step), ..State::default() };
     }
 
     /// Makes the node pause at the given step.
     pub fn pause_at(&self, step: usize) {
-        *self.state.lock() = State { left: Some(step), pauses: true, ..State::default() };
+        *self.state.lock() = State { steps_until_fault: Some(step), should_pause: true, ..State::default() };
     }
 
     /// Makes the node pause at the first step whose name starts with `name`.
     pub fn pause_before(&self, name: &str) {
-        *self.state.lock() = State { pause: Some(name.to_owned()), pauses: true, ..State::default() };
+        *self.state.lock() = State { pause_prefix: Some(name.to_owned()), should_pause: true, ..State::default() };
     }
 
     /// Resumes a paused node.
@@ -69,22 +69,23 @@ impl FaultInjector {
 
     async fn step(&self, name: String) {
         let resumed = self.resumed.notified();
-        let (stops, pauses) = {
+        let (is_stopped, should_pause) = {
             let mut state = self.state.lock();
-            let due = state.left == Some(0) || state.pause.as_ref().is_some_and(|pause| name.starts_with(pause));
-            if !state.dead && (state.left.is_some() || state.pause.is_some()) {
+            let due = state.steps_until_fault == Some(0)
+                || state.pause_prefix.as_ref().is_some_and(|prefix| name.starts_with(prefix));
+            if !state.is_stopped && (state.steps_until_fault.is_some() || state.pause_prefix.is_some()) {
                 state.steps.push(name);
-                state.left = state.left.map(|left| left.saturating_sub(1));
-                state.dead = due;
+                state.steps_until_fault = state.steps_until_fault.map(|remaining| remaining.saturating_sub(1));
+                state.is_stopped = due;
                 if due {
                     self.reached.notify_one();
                 }
             }
-            (state.dead, state.pauses)
+            (state.is_stopped, state.should_pause)
         };
-        if stops && pauses {
+        if is_stopped && should_pause {
             resumed.await;
-        } else if stops {
+        } else if is_stopped {
             std::future::pending::<()>().await;
         }
     }
@@ -119,7 +120,7 @@ impl Site for FaultySite {
 
     async fn begin(&self, options: BranchOptions) -> Result<Arc<dyn Branch>> {
         let branch = self.site.begin(options).await?;
-        Ok(Arc::new(FaultyBranch { branch, faults: self.faults.clone(), at: self.participant() }))
+        Ok(Arc::new(FaultyBranch { branch, faults: self.faults.clone(), participant: self.participant() }))
     }
 
     fn statistics(&self, fragment: FragmentId) -> FragmentStatistics {
@@ -151,10 +152,10 @@ impl Site for FaultySite {
     }
 
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
-        let at = self.participant();
-        self.faults.step(format!("before finish {at} {commit}")).await;
+        let participant = self.participant();
+        self.faults.step(format!("before finish {participant} {commit}")).await;
         let finished = self.site.finish(name, commit).await;
-        self.faults.step(format!("after finish {at} {commit}")).await;
+        self.faults.step(format!("after finish {participant} {commit}")).await;
         finished
     }
 }
@@ -162,7 +163,7 @@ impl Site for FaultySite {
 struct FaultyBranch {
     branch: Arc<dyn Branch>,
     faults: Arc<FaultInjector>,
-    at: ParticipantId,
+    participant: ParticipantId,
 }
 
 #[dyn_async]
@@ -179,58 +180,64 @@ impl Branch for FaultyBranch {
         self.branch.take_snapshot().await
     }
 
-    async fn get(&self, at: &Replica, key: &[Value]) -> Result<Option<Row>> {
-        self.branch.get(at, key).await
+    async fn get(&self, replica: &Replica, key: &[Value]) -> Result<Option<Row>> {
+        self.branch.get(replica, key).await
     }
 
-    fn scan(&self, at: &Replica, request: ScanRequest) -> Result<BatchStream> {
-        self.branch.scan(at, request)
+    fn scan(&self, replica: &Replica, request: ScanRequest) -> Result<BatchStream> {
+        self.branch.scan(replica, request)
     }
 
     fn query(&self, query: SiteQuery) -> Result<BatchStream> {
         self.branch.query(query)
     }
 
-    async fn lock(&self, at: &Replica, keys: &[Vec<Value>], mode: LockMode, wait: LockWait) -> Result<Vec<LockedRow>> {
-        self.branch.lock(at, keys, mode, wait).await
+    async fn lock(
+        &self,
+        replica: &Replica,
+        keys: &[Vec<Value>],
+        mode: LockMode,
+        wait: LockWait,
+    ) -> Result<Vec<LockedRow>> {
+        self.branch.lock(replica, keys, mode, wait).await
     }
 
     async fn find_unique(
         &self,
-        at: &Replica,
+        replica: &Replica,
         index: Option<IndexId>,
         values: &[Value],
         mode: LockMode,
     ) -> Result<Option<Row>> {
-        self.branch.find_unique(at, index, values, mode).await
+        self.branch.find_unique(replica, index, values, mode).await
     }
 
-    async fn apply(&self, at: &Replica, changes: Vec<RowChange>) -> Result<()> {
-        self.branch.apply(at, changes).await
+    async fn apply(&self, replica: &Replica, changes: Vec<RowChange>) -> Result<()> {
+        self.branch.apply(replica, changes).await
     }
 
-    async fn build_index(&self, at: &Replica, index: IndexId) -> Result<()> {
-        self.branch.build_index(at, index).await
+    async fn build_index(&self, replica: &Replica, index: IndexId) -> Result<()> {
+        self.branch.build_index(replica, index).await
     }
 
-    async fn define(&self, at: &Replica, before: Option<&Table>) -> Result<()> {
-        self.branch.define(at, before).await
+    async fn define(&self, replica: &Replica, before: Option<&Table>) -> Result<()> {
+        self.branch.define(replica, before).await
     }
 
-    async fn misplaced(&self, at: &Replica) -> Result<PlacementCheck> {
-        self.branch.misplaced(at).await
+    async fn misplaced(&self, replica: &Replica) -> Result<PlacementCheck> {
+        self.branch.misplaced(replica).await
     }
 
-    async fn digest(&self, at: &Replica, range: &KeyRange) -> Result<Digest> {
-        self.branch.digest(at, range).await
+    async fn digest(&self, replica: &Replica, range: &KeyRange) -> Result<Digest> {
+        self.branch.digest(replica, range).await
     }
 
-    async fn drift(&self, at: &Replica) -> Result<Vec<Drift>> {
-        self.branch.drift(at).await
+    async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
+        self.branch.drift(replica).await
     }
 
-    async fn clear(&self, at: &Replica) -> Result<()> {
-        self.branch.clear(at).await
+    async fn clear(&self, replica: &Replica) -> Result<()> {
+        self.branch.clear(replica).await
     }
 
     fn meta(&self) -> Option<&dyn Meta> {
@@ -262,16 +269,16 @@ impl Branch for FaultyBranch {
     }
 
     async fn commit(&self) -> Result<Timestamp> {
-        self.faults.step(format!("before commit {}", self.at)).await;
+        self.faults.step(format!("before commit {}", self.participant)).await;
         let committed = self.branch.commit().await;
-        self.faults.step(format!("after commit {}", self.at)).await;
+        self.faults.step(format!("after commit {}", self.participant)).await;
         committed
     }
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
-        self.faults.step(format!("before prepare {}", self.at)).await;
+        self.faults.step(format!("before prepare {}", self.participant)).await;
         let prepared = self.branch.prepare(name).await;
-        self.faults.step(format!("after prepare {}", self.at)).await;
+        self.faults.step(format!("after prepare {}", self.participant)).await;
         prepared
     }
 

@@ -55,27 +55,27 @@ pub type TestResult<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>
 /// The initial balance of each account.
 pub const INITIAL_BALANCE: i32 = 1000;
 
-struct Factory {
+struct FaultyEnvironment {
     engine: Arc<EmbeddedEngine>,
     faults: Arc<FaultInjector>,
 }
 
-impl Environment for Factory {
-    fn open(&self, site: &Definition, _run: u32) -> atoll_model::Result<Arc<dyn Site>> {
-        let open = atoll_adapters::site::open(&self.engine, site)?;
-        Ok(Arc::new(FaultySite { site: open, faults: self.faults.clone() }))
+impl Environment for FaultyEnvironment {
+    fn open(&self, site: &Definition, _incarnation: u32) -> atoll_model::Result<Arc<dyn Site>> {
+        let inner_site = atoll_adapters::site::open(&self.engine, site)?;
+        Ok(Arc::new(FaultySite { site: inner_site, faults: self.faults.clone() }))
     }
 }
 
 /// One incarnation of a node, on its own runtime so that a crash stops all of its tasks.
-pub struct Run {
+pub struct NodeIncarnation {
     pub node: Arc<Node>,
     pub faults: Arc<FaultInjector>,
     store: Arc<Store>,
     runtime: Runtime,
 }
 
-impl Run {
+impl NodeIncarnation {
     fn start(dir: &TempDir, timeout: Duration) -> TestResult<Self> {
         let runtime = runtime()?;
         let faults = Arc::<FaultInjector>::default();
@@ -87,10 +87,10 @@ impl Run {
                 retry: Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) },
                 ..TransactionOptions::default()
             };
-            let node = Node::open_with(Box::new(Factory { engine, faults: faults.clone() }), options).await?;
+            let node = Node::open_with(Box::new(FaultyEnvironment { engine, faults: faults.clone() }), options).await?;
             Ok::<_, atoll_model::Error>((store, node))
         })?;
-        Ok(Run { node, faults, store, runtime })
+        Ok(NodeIncarnation { node, faults, store, runtime })
     }
 
     pub fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
@@ -113,7 +113,7 @@ impl Run {
 
     /// Simulates a crash by stopping all tasks.
     pub fn crash(self) {
-        let Run { node, store, runtime, .. } = self;
+        let NodeIncarnation { node, store, runtime, .. } = self;
         drop((node, store));
         runtime.shutdown_timeout(Duration::from_secs(10));
     }
@@ -126,39 +126,39 @@ fn runtime() -> std::io::Result<Runtime> {
 /// A node with its data directory and external servers.
 pub struct Rig {
     pub databases: Vec<Database>,
-    pub control: Runtime,
+    pub control_runtime: Runtime,
     dir: TempDir,
-    run: Option<Run>,
+    incarnation: Option<NodeIncarnation>,
     pub timeout: Duration,
 }
 
 impl Rig {
     /// Starts two servers, and creates the sites `home` (embedded), `pa` and `pb`.
-    pub fn of(engines: [Engine; 2]) -> TestResult<Self> {
-        let control = runtime()?;
-        let databases = control.block_on(async {
+    pub fn with_engines(engines: [Engine; 2]) -> TestResult<Self> {
+        let control_runtime = runtime()?;
+        let databases = control_runtime.block_on(async {
             TestResult::Ok(vec![Database::start(engines[0]).await?, Database::start(engines[1]).await?])
         })?;
-        Self::over(control, databases)
+        Self::from_databases(control_runtime, databases)
     }
 
     /// Starts two PostgreSQL servers with the given settings.
-    pub fn with(a: &[&str], b: &[&str]) -> TestResult<Self> {
-        let control = runtime()?;
-        let databases = control
+    pub fn with_postgres_settings(a: &[&str], b: &[&str]) -> TestResult<Self> {
+        let control_runtime = runtime()?;
+        let databases = control_runtime
             .block_on(async { TestResult::Ok(vec![Database::postgres(a).await?, Database::postgres(b).await?]) })?;
-        Self::over(control, databases)
+        Self::from_databases(control_runtime, databases)
     }
 
     /// Creates a fixture without external servers.
     pub fn embedded() -> TestResult<Self> {
-        Self::over(runtime()?, vec![])
+        Self::from_databases(runtime()?, vec![])
     }
 
-    fn over(control: Runtime, databases: Vec<Database>) -> TestResult<Self> {
+    fn from_databases(control_runtime: Runtime, databases: Vec<Database>) -> TestResult<Self> {
         let (dir, timeout) = (tempfile::tempdir()?, Duration::from_secs(10));
-        let run = Run::start(&dir, timeout)?;
-        let rig = Rig { databases, control, dir, run: Some(run), timeout };
+        let incarnation = NodeIncarnation::start(&dir, timeout)?;
+        let rig = Rig { databases, control_runtime, dir, incarnation: Some(incarnation), timeout };
         rig.ddl(create_site("home", None))?;
         for (database, name) in rig.databases.iter().zip(["pa", "pb"]) {
             rig.ddl(create_site(name, Some(database.url())))?;
@@ -167,46 +167,46 @@ impl Rig {
     }
 
     /// Crashes an external server.
-    pub fn crash(&mut self, at: usize) {
-        self.databases[at].crash();
+    pub fn crash_database(&mut self, database_index: usize) {
+        self.databases[database_index].crash();
     }
 
     /// Restarts a crashed external server.
-    pub fn start_again(&mut self, at: usize) -> TestResult {
-        let Rig { databases, control, .. } = self;
-        Ok(control.block_on(databases[at].start_again())?)
+    pub fn restart_database(&mut self, database_index: usize) -> TestResult {
+        let Rig { databases, control_runtime, .. } = self;
+        Ok(control_runtime.block_on(databases[database_index].restart())?)
     }
 
-    pub fn run(&self) -> &Run {
-        self.run.as_ref().expect("the node is running except during a restart")
+    pub fn incarnation(&self) -> &NodeIncarnation {
+        self.incarnation.as_ref().expect("the node is running except during a restart")
     }
 
     pub fn node(&self) -> &Arc<Node> {
-        &self.run().node
+        &self.incarnation().node
     }
 
     /// Crashes and restarts the node.
-    pub fn restart(&mut self) -> TestResult {
-        if let Some(run) = self.run.take() {
-            run.crash();
+    pub fn restart_node(&mut self) -> TestResult {
+        if let Some(incarnation) = self.incarnation.take() {
+            incarnation.crash();
         }
-        self.run = Some(Run::start(&self.dir, self.timeout)?);
+        self.incarnation = Some(NodeIncarnation::start(&self.dir, self.timeout)?);
         Ok(())
     }
 
     /// Starts a second node on a copy of the current data directory.
-    pub fn start_on_copied_directory(&self) -> TestResult<(TempDir, Run)> {
+    pub fn start_on_copied_directory(&self) -> TestResult<(TempDir, NodeIncarnation)> {
         let dir = tempfile::tempdir()?;
-        let copied =
+        let copy_status =
             std::process::Command::new("cp").arg("-R").arg(self.dir.path().join(".")).arg(dir.path()).status()?;
-        assert!(copied.success());
-        let run = Run::start(&dir, self.timeout)?;
-        Ok((dir, run))
+        assert!(copy_status.success());
+        let incarnation = NodeIncarnation::start(&dir, self.timeout)?;
+        Ok((dir, incarnation))
     }
 
     pub fn ddl(&self, command: CatalogCommand) -> TestResult {
         let node = self.node();
-        self.run().block_on(async {
+        self.incarnation().block_on(async {
             let txn = node.begin(short_timeout_options());
             txn.apply(command).await?;
             txn.commit().await?;
@@ -215,13 +215,13 @@ impl Rig {
     }
 
     /// Creates table `accounts` with one fragment and one account per site: 0 on `home`, 1 on `pa` and 2 on `pb`.
-    pub fn accounts(&self) -> TestResult {
+    pub fn create_accounts(&self) -> TestResult {
         self.ddl(CatalogCommand::CreateTable(Box::new(accounts("accounts"))))?;
         for site in ["home", "pa", "pb"] {
             self.ddl(list_fragment("accounts", &format!("accounts_{site}"), &[site], site))?;
         }
         let node = self.node();
-        self.run().block_on(async {
+        self.incarnation().block_on(async {
             let txn = node.begin(short_timeout_options());
             let rows = (0..3).map(|id| account(id, INITIAL_BALANCE)).collect();
             crate::fixture::insert(&*txn, "accounts", rows).await?;
@@ -250,24 +250,24 @@ impl Rig {
     /// Returns the balances without waiting.
     pub fn balances_now(&self) -> TestResult<Vec<i32>> {
         let node = self.node().clone();
-        Ok(self.run().block_on(async move { balances(&*node.begin(long_lock_timeout())).await })?)
+        Ok(self.incarnation().block_on(async move { balances(&*node.begin(long_lock_timeout())).await })?)
     }
 
     /// Returns the number of prepared transactions on the servers.
-    pub fn prepared(&self) -> TestResult<i64> {
-        self.control.block_on(async {
-            let mut all = 0;
+    pub fn prepared_count(&self) -> TestResult<i64> {
+        self.control_runtime.block_on(async {
+            let mut total = 0;
             for database in &self.databases {
-                all += database.prepared().await?;
+                total += database.prepared_count().await?;
             }
-            Ok(all)
+            Ok(total)
         })
     }
 
     /// Waits until no prepared transaction is left.
     pub fn wait_until_resolved(&self) -> TestResult {
         let deadline = Instant::now() + Duration::from_secs(20);
-        while self.prepared()? > 0 {
+        while self.prepared_count()? > 0 {
             if Instant::now() > deadline {
                 return Err(format!("left in doubt: {:?}", ready_value(self.node().views().transactions())).into());
             }
@@ -279,8 +279,8 @@ impl Rig {
 
 impl Drop for Rig {
     fn drop(&mut self) {
-        if let Some(run) = self.run.take() {
-            run.crash();
+        if let Some(incarnation) = self.incarnation.take() {
+            incarnation.crash();
         }
     }
 }
@@ -319,8 +319,8 @@ pub async fn transfer(txn: &dyn Transaction, moves: &[(i32, i32)]) -> atoll_mode
     let mut moves = moves.to_vec();
     moves.sort_unstable();
     for (id, difference) in moves {
-        let at = txn.place(&table, &account(id, 0)).await?;
-        let fragment = FragmentRef { table: table.clone(), at };
+        let fragment_index = txn.place(&table, &account(id, 0)).await?;
+        let fragment = FragmentRef { table: table.clone(), position: fragment_index };
         let locked = txn.lock(&fragment, &[vec![int(id)]], LockMode::Exclusive, LockWait::Wait).await?;
         let old = locked.into_iter().find_map(|l| l.row).expect("accounts are never deleted");
         let Value::Int4(n) = old[2] else { unreachable!("n is an int") };
@@ -335,11 +335,11 @@ pub async fn balances(txn: &dyn Transaction) -> atoll_model::Result<Vec<i32>> {
     txn.begin_statement().await?;
     let table = txn.catalog().table("accounts").expect("the table was created").clone();
     let fragments: Vec<FragmentRef> =
-        (0..table.fragments.len()).map(|at| FragmentRef { table: table.clone(), at }).collect();
+        (0..table.fragments.len()).map(|position| FragmentRef { table: table.clone(), position }).collect();
     for fragment in &fragments {
         txn.site_for_read(fragment);
     }
-    let mut all = vec![];
+    let mut accounts = vec![];
     for fragment in &fragments {
         let request = ScanRequest {
             columns: vec![0, 2],
@@ -352,15 +352,15 @@ pub async fn balances(txn: &dyn Transaction) -> atoll_model::Result<Vec<i32>> {
         let mut batches = txn.scan(fragment, request)?.1;
         while let Some(batch) = batches.try_next().await? {
             for row in 0..batch.num_rows() {
-                let cell = |at: usize, ty| atoll_ports::rows::value_at(batch.column(at), row, ty);
+                let cell = |position: usize, ty| atoll_ports::rows::value_at(batch.column(position), row, ty);
                 let ty = &table.columns[0].ty;
                 let (Value::Int4(id), Value::Int4(n)) = (cell(0, ty)?, cell(1, ty)?) else {
                     unreachable!("both are ints")
                 };
-                all.push((id, n));
+                accounts.push((id, n));
             }
         }
     }
-    all.sort_unstable();
-    Ok(all.into_iter().map(|(_, n)| n).collect())
+    accounts.sort_unstable();
+    Ok(accounts.into_iter().map(|(_, n)| n).collect())
 }

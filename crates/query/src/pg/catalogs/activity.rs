@@ -1,6 +1,6 @@
 //! Views of this node's sessions and statement statistics.
 
-use super::table::{Definition, Source, async_table, b, maybe, o, t, table};
+use super::table::{RowContext, SystemTableDefinition, async_table, b, o, optional_text, t, table};
 use crate::pg::functions::definitions as def;
 use crate::rows::number;
 use crate::session::StatementTotals;
@@ -8,12 +8,12 @@ use atoll_model::{Row, Value};
 use atoll_ports::cluster::NodeTransactionId;
 use futures::FutureExt as _;
 
-fn statements(source: &Source<'_>) -> Vec<StatementTotals> {
+fn statements(source: &RowContext<'_>) -> Vec<StatementTotals> {
     source.session.map(|session| session.statements()).unwrap_or_default()
 }
 
 /// Returns the activity views in `pg_catalog`.
-pub(super) fn tables() -> Vec<Definition> {
+pub(super) fn tables() -> Vec<SystemTableDefinition> {
     vec![
         table(
             "pg_stat_activity",
@@ -22,8 +22,18 @@ pub(super) fn tables() -> Vec<Definition> {
              backend_xmin:l query_id:l query:t backend_type:t",
             |s| {
                 let row = |entry: Row| {
-                    let [pid, user, application, began, transaction, query_began, changed, state, xid, query] =
-                        <[Value; 10]>::try_from(entry).ok()?;
+                    let [
+                        pid,
+                        user,
+                        application,
+                        backend_start,
+                        transaction,
+                        query_start,
+                        state_change,
+                        state,
+                        xid,
+                        query,
+                    ] = <[Value; 10]>::try_from(entry).ok()?;
                     let oid = match &user {
                         Value::Text(name) => o(def::role_oid(s.catalog, name)),
                         _ => Value::Null,
@@ -40,10 +50,10 @@ pub(super) fn tables() -> Vec<Definition> {
                         null(),
                         null(),
                         null(),
-                        began,
+                        backend_start,
                         transaction,
-                        query_began,
-                        changed,
+                        query_start,
+                        state_change,
                         null(),
                         null(),
                         state,
@@ -88,7 +98,7 @@ pub(super) fn tables() -> Vec<Definition> {
 }
 
 /// Returns the activity views in the schema `atoll`.
-pub(super) fn atoll_views() -> Vec<Definition> {
+pub(super) fn atoll_views() -> Vec<SystemTableDefinition> {
     const STATEMENTS: &str = "user_name:t query:t calls:l failed:l rows:l total_ms:d mean_ms:d max_ms:d last_call:z \
                               p95_ms:d fragments:l sites:l advice:t";
     vec![
@@ -98,21 +108,21 @@ pub(super) fn atoll_views() -> Vec<Definition> {
         table("cached_answers", "user_name:t query:t bytes:l made_at:z", |s| {
             s.session.map(|session| session.cached_results()).unwrap_or_default()
         }),
-        table("statements", STATEMENTS, |s| statements(s).into_iter().map(|entry| statement(s, entry)).collect()),
+        table("statements", STATEMENTS, |s| statements(s).into_iter().map(|entry| statement_row(s, entry)).collect()),
         table("history", "began:z seconds:d statements:l failed:l rows:l mean_ms:d p95_ms:d lag_seconds:d", |s| {
             s.session.map(|session| session.history()).unwrap_or_default()
         }),
         async_table("waits", "node:l transaction_id:l blocked_by_node:l blocked_by:l", |context| {
-            let at =
+            let transaction_columns =
                 |(node, id): NodeTransactionId| [node.map_or(Value::Null, |node| number(node.0.into())), number(id)];
-            let row = move |(waiter, holder)| [at(waiter), at(holder)].concat();
+            let row = move |(waiter, holder)| [transaction_columns(waiter), transaction_columns(holder)].concat();
             async move { context.cluster.views().waits().await.into_iter().map(row).collect() }.boxed()
         }),
     ]
 }
 
-fn statement(
-    s: &Source<'_>,
+fn statement_row(
+    s: &RowContext<'_>,
     StatementTotals { user, normalized_text, totals, filter_columns }: StatementTotals,
 ) -> Row {
     let advice = filter_columns
@@ -131,6 +141,6 @@ fn statement(
         totals.p95_ms(),
         number(totals.fragments),
         number(totals.sites),
-        maybe(advice),
+        optional_text(advice),
     ]
 }

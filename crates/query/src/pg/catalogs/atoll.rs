@@ -1,13 +1,13 @@
 //! The `atoll.*` views of sites, tables, fragments, replicas and their activity.
 
-use super::relations::size;
-use super::table::{Definition, b, maybe, o, t, table};
+use super::relations::table_size;
+use super::table::{SystemTableDefinition, b, o, optional_text, t, table};
 use crate::pg::functions::definitions as def;
 use crate::rows::number;
 use atoll_model::{Endpoint, ErrorKind, Fragmentation, Returns, Value};
 use std::collections::BTreeSet;
 
-pub(super) fn tables() -> Vec<Definition> {
+pub(super) fn tables() -> Vec<SystemTableDefinition> {
     let mut tables = vec![
         table("sites", "site_id:o name:t engine:t node:l fragments:l", |s| {
             s.catalog
@@ -20,7 +20,7 @@ pub(super) fn tables() -> Vec<Definition> {
                         .tables
                         .values()
                         .flat_map(|x| &x.fragments)
-                        .filter(|f| f.all_replicas().any(|copy| copy == site.id))
+                        .filter(|f| f.all_replicas().any(|replica_site| replica_site == site.id))
                         .count();
                     let node = site.node().map_or(Value::Null, |node| Value::Int8(node.0.into()));
                     vec![o(site.id.0), t(&site.name), t(site.engine.name()), node, Value::Int8(fragment_count as i64)]
@@ -32,7 +32,7 @@ pub(super) fn tables() -> Vec<Definition> {
                 .tables
                 .values()
                 .map(|x| {
-                    let (rows, bytes, _) = size(s, x);
+                    let (rows, bytes, _) = table_size(s, x);
                     let fragmentation = match &x.fragmentation {
                         Fragmentation::None => "none".into(),
                         Fragmentation::Derived { parent, .. } => {
@@ -65,7 +65,7 @@ pub(super) fn tables() -> Vec<Definition> {
                             () if f.joining.contains_key(&id) => "joining",
                             () => "behind",
                         };
-                        rows.push(vec![o(f.id.0), t(&x.name), t(&f.name), maybe(site), t(state)]);
+                        rows.push(vec![o(f.id.0), t(&x.name), t(&f.name), optional_text(site), t(state)]);
                     }
                 }
             }
@@ -103,7 +103,7 @@ pub(super) fn tables() -> Vec<Definition> {
                 let row = |endpoint: &Endpoint| {
                     let definition = &endpoint.definition;
                     let parameters: BTreeSet<_> =
-                        definition.statements.iter().flat_map(|one| &one.parameters).collect();
+                        definition.statements.iter().flat_map(|statement| &statement.parameters).collect();
                     let requests = s.session.map(|session| session.endpoint_stats(endpoint.id)).unwrap_or_default();
                     vec![
                         o(endpoint.id.0),

@@ -4,21 +4,21 @@
 //! can read those rows. Bounds that were declared with `PARTITION OF` are public, as in PostgreSQL, until the table's
 //! fragments first change, because the catalog does not record which bounds were declared.
 
-use super::table::Source;
+use super::table::RowContext;
 use crate::pg::functions::definitions as def;
 use atoll_model::{FragmentBounds, Table};
 
 /// Formats a fragment's bounds, with a placeholder for each value that the role may not see.
-pub(super) fn text(source: &Source<'_>, table: &Table, bounds: &FragmentBounds) -> String {
+pub(super) fn format_bounds(source: &RowContext<'_>, table: &Table, bounds: &FragmentBounds) -> String {
     def::bounds(source.catalog, table, bounds, are_hidden(source, table, bounds))
 }
 
 /// Returns true if the values in a fragment's bounds are hidden from the role.
-pub(super) fn are_hidden(source: &Source<'_>, table: &Table, bounds: &FragmentBounds) -> bool {
+pub(super) fn are_hidden(source: &RowContext<'_>, table: &Table, bounds: &FragmentBounds) -> bool {
     // A co-located table inherits the bounds of its root table, including those from splits that preceded its creation.
     let root = source.catalog.tables.get(&table.id).map_or(table, |table| source.catalog.root_of(table).as_ref());
     let may_come_from_rows = match bounds {
-        FragmentBounds::Range { .. } => root.splitting.generation > 0,
+        FragmentBounds::Range { .. } => root.repartitioning.generation > 0,
         FragmentBounds::Bucket { .. } => true,
         FragmentBounds::All
         | FragmentBounds::List(_)

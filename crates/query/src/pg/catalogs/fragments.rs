@@ -2,7 +2,7 @@
 //!
 //! Invariant: hot keys are row values, so they are shown only to roles that may read the table.
 
-use super::table::{Definition, Source, o, t, table};
+use super::table::{RowContext, SystemTableDefinition, o, t, table};
 use crate::pg::functions::json_text;
 use crate::rows::number;
 use atoll_model::text::normalise_jsonb;
@@ -11,14 +11,14 @@ use atoll_model::{Fragment, Result, Row, Table, Value, Zone};
 const COLUMNS: &str = "fragment_id:o table_name:t name:t bounds:t sites:T rows:l bytes:l \
     operations:l operations_per_second:d hot_keys:j";
 
-pub(super) fn definition() -> Definition {
-    let rows = |s: &Source<'_>| -> Vec<Row> {
+pub(super) fn definition() -> SystemTableDefinition {
+    let rows = |s: &RowContext<'_>| -> Vec<Row> {
         s.catalog.tables.values().flat_map(|x| x.fragments.iter().map(move |f| row(s, x, f))).collect()
     };
     table("fragments", COLUMNS, rows).with_loads("operations")
 }
 
-fn row(s: &Source<'_>, x: &Table, f: &Fragment) -> Row {
+fn row(s: &RowContext<'_>, x: &Table, f: &Fragment) -> Row {
     let (size, load) = (s.cluster.sites().statistics(x, f.id), s.loads.get(&f.id));
     let sites = f.replicas.iter().filter_map(|id| s.catalog.sites.get(id)).map(|site| t(&site.name));
     let keys = match load {
@@ -30,7 +30,7 @@ fn row(s: &Source<'_>, x: &Table, f: &Fragment) -> Row {
         o(f.id.0),
         t(&x.name),
         t(&f.name),
-        t(super::bounds::text(s, x, &f.bounds)),
+        t(super::bounds::format_bounds(s, x, &f.bounds)),
         Value::Array(sites.collect()),
         number(size.rows),
         number(size.bytes),
@@ -43,11 +43,14 @@ fn row(s: &Source<'_>, x: &Table, f: &Fragment) -> Row {
 /// Formats hot keys as `[{"key": …, "operations": n}, …]`. A multi-column key is an array.
 fn hot_keys(table: &Table, keys: &[(Vec<Value>, u64)]) -> Result<String> {
     let positions = table.fragmentation_positions();
-    let shown = |(key, operations): &(Vec<Value>, u64)| {
-        let values = positions.iter().zip(key).map(|(at, value)| json_text(&table.columns[*at].ty, value, &Zone::UTC));
+    let format_entry = |(key, operations): &(Vec<Value>, u64)| {
+        let values = positions
+            .iter()
+            .zip(key)
+            .map(|(position, value)| json_text(&table.columns[*position].ty, value, &Zone::UTC));
         let values = values.collect::<Result<Vec<_>>>()?.join(", ");
         let key = if positions.len() == 1 { values } else { format!("[{values}]") };
         Ok(format!("{{\"key\": {key}, \"operations\": {operations}}}"))
     };
-    normalise_jsonb(&format!("[{}]", keys.iter().map(shown).collect::<Result<Vec<_>>>()?.join(", ")))
+    normalise_jsonb(&format!("[{}]", keys.iter().map(format_entry).collect::<Result<Vec<_>>>()?.join(", ")))
 }

@@ -1,13 +1,13 @@
 //! Views of leaderless tables: options, replica progress, tombstones, and updates lost in conflicts.
 
-use super::table::{AsyncSource, Definition, async_table, b, maybe, t, table, texts, time};
+use super::table::{AsyncRowContext, SystemTableDefinition, async_table, b, optional_text, t, table, texts, time};
 use crate::rows::number;
 use atoll_model::leaderless::{Clock, ReplicaRole};
 use atoll_model::{Catalog, FragmentId, Row, Table, Topology, Value, text};
 use atoll_ports::leaderless::{LeaderlessReplicaInfo, LostUpdate};
 use futures::FutureExt as _;
 
-pub(super) fn tables() -> Vec<Definition> {
+pub(super) fn tables() -> Vec<SystemTableDefinition> {
     vec![
         table(
             "leaderless_tables",
@@ -17,7 +17,7 @@ pub(super) fn tables() -> Vec<Definition> {
         async_table(
             "leaderless_copies",
             "table_name:t fragment:t site:t role:t reachable:b in_sync:b clock:j received_rows:l received_bytes:l",
-            |AsyncSource { cluster, .. }| {
+            |AsyncRowContext { cluster, .. }| {
                 async move {
                     replica_rows(&cluster.catalog(), &cluster.views().leaderless_replicas().await, replica_columns)
                 }
@@ -27,14 +27,14 @@ pub(super) fn tables() -> Vec<Definition> {
         async_table(
             "tombstones",
             "table_name:t fragment:t site:t tombstones:l waits_for:T",
-            |AsyncSource { cluster, .. }| {
+            |AsyncRowContext { cluster, .. }| {
                 async move { replica_rows(&cluster.catalog(), &cluster.views().leaderless_replicas().await, tombstones) }.boxed()
             },
         ),
         async_table(
             "lost_updates",
             "table_name:t key:j operation:t lost:j kept:j site:t written_at:z noticed_at:z",
-            |asking| lost_updates(asking).boxed(),
+            |context| lost_updates(context).boxed(),
         ),
     ]
 }
@@ -58,73 +58,81 @@ fn options(catalog: &Catalog, table: &Table) -> Option<Row> {
 /// callback also receives all replicas of the fragment.
 fn replica_rows(
     catalog: &Catalog,
-    all: &[LeaderlessReplicaInfo],
-    rest: fn(&Catalog, &LeaderlessReplicaInfo, &[LeaderlessReplicaInfo]) -> Row,
+    replicas: &[LeaderlessReplicaInfo],
+    extra_columns: fn(&Catalog, &LeaderlessReplicaInfo, &[LeaderlessReplicaInfo]) -> Row,
 ) -> Vec<Row> {
     let mut rows = vec![];
-    for copies in all.chunk_by(|a, b| a.fragment == b.fragment) {
-        let Some((table, at)) = catalog.fragment_by_id(copies[0].fragment) else { continue };
-        rows.extend(copies.iter().map(|copy| {
-            let names = vec![t(&table.name), t(&table.fragments[at].name), t(catalog.site_name(copy.site))];
-            [names, rest(catalog, copy, copies)].concat()
+    for fragment_replicas in replicas.chunk_by(|a, b| a.fragment == b.fragment) {
+        let Some((table, fragment_index)) = catalog.fragment_by_id(fragment_replicas[0].fragment) else { continue };
+        rows.extend(fragment_replicas.iter().map(|replica| {
+            let names =
+                vec![t(&table.name), t(&table.fragments[fragment_index].name), t(catalog.site_name(replica.site))];
+            [names, extra_columns(catalog, replica, fragment_replicas)].concat()
         }));
     }
     rows
 }
 
-fn replica_columns(catalog: &Catalog, copy: &LeaderlessReplicaInfo, all: &[LeaderlessReplicaInfo]) -> Row {
-    let serves = |fragment: FragmentId| {
-        catalog.fragment_by_id(fragment).is_some_and(|(table, at)| table.fragments[at].replicas.contains(&copy.site))
+fn replica_columns(catalog: &Catalog, replica: &LeaderlessReplicaInfo, replicas: &[LeaderlessReplicaInfo]) -> Row {
+    let is_serving = |fragment: FragmentId| {
+        catalog
+            .fragment_by_id(fragment)
+            .is_some_and(|(table, fragment_index)| table.fragments[fragment_index].replicas.contains(&replica.site))
     };
-    let role = match copy.standing.role {
+    let role = match replica.progress.role {
         ReplicaRole::StandIn => "stand-in",
-        ReplicaRole::Untouched | ReplicaRole::Whole if serves(copy.fragment) => "natural",
+        ReplicaRole::Initial | ReplicaRole::Complete if is_serving(replica.fragment) => "natural",
         _ => "joining",
     };
-    let mut reached = all.iter().filter(|other| other.counts.is_some());
-    let has_all = reached.all(|other| copy.standing.clock.covers(&other.standing.clock));
-    let of_sites = copy.standing.clock.iter().filter(|(site, _)| *site != Clock::BASE);
-    let positions = of_sites.map(|(site, position)| (catalog.site_name(site), position.into()));
+    let mut reachable = replicas.iter().filter(|other| other.counts.is_some());
+    let is_up_to_date = reachable.all(|other| replica.progress.clock.covers(&other.progress.clock));
+    let site_entries = replica.progress.clock.iter().filter(|(site, _)| *site != Clock::BASE);
+    let positions = site_entries.map(|(site, position)| (catalog.site_name(site), position.into()));
     let clock = serde_json::Value::Object(positions.collect()).to_string();
     vec![
         t(role),
-        b(copy.counts.is_some()),
-        b(has_all && copy.counts.is_some() && role != "joining"),
-        maybe(text::normalise_jsonb(&clock).ok()),
-        copy.counts.map_or(Value::Null, |counts| number(counts.received_rows)),
-        copy.counts.map_or(Value::Null, |counts| number(counts.received_bytes)),
+        b(replica.counts.is_some()),
+        b(is_up_to_date && replica.counts.is_some() && role != "joining"),
+        optional_text(text::normalise_jsonb(&clock).ok()),
+        replica.counts.map_or(Value::Null, |counts| number(counts.received_rows)),
+        replica.counts.map_or(Value::Null, |counts| number(counts.received_bytes)),
     ]
 }
 
-fn tombstones(catalog: &Catalog, copy: &LeaderlessReplicaInfo, all: &[LeaderlessReplicaInfo]) -> Row {
-    let count = copy.counts.map(|counts| counts.tombstones);
-    let lacks = |other: &&LeaderlessReplicaInfo| {
-        let is_behind = other.counts.is_none() || !other.standing.clock.covers(&copy.standing.clock);
-        count != Some(0) && other.site != copy.site && other.standing.role != ReplicaRole::StandIn && is_behind
+fn tombstones(catalog: &Catalog, replica: &LeaderlessReplicaInfo, replicas: &[LeaderlessReplicaInfo]) -> Row {
+    let count = replica.counts.map(|counts| counts.tombstones);
+    let lacks_tombstones = |other: &&LeaderlessReplicaInfo| {
+        let is_behind = other.counts.is_none() || !other.progress.clock.covers(&replica.progress.clock);
+        count != Some(0) && other.site != replica.site && other.progress.role != ReplicaRole::StandIn && is_behind
     };
-    vec![count.map_or(Value::Null, number), texts(all.iter().filter(lacks).map(|other| catalog.site_name(other.site)))]
+    vec![
+        count.map_or(Value::Null, number),
+        texts(replicas.iter().filter(lacks_tombstones).map(|other| catalog.site_name(other.site))),
+    ]
 }
 
 /// Returns the lost updates. They contain row values, so only tables that the session may read are included.
-async fn lost_updates(AsyncSource { cluster, session, .. }: AsyncSource) -> Vec<Row> {
+async fn lost_updates(AsyncRowContext { cluster, session, .. }: AsyncRowContext) -> Vec<Row> {
     let (catalog, mut rows) = (cluster.catalog(), vec![]);
     let micros = |time: u64| i64::try_from(time).ok();
     for table in catalog.tables.values().filter(|table| table.leaderless().is_some()) {
         if !session.as_ref().is_some_and(|session| session.may_select(table.id)) {
             continue;
         }
-        rows.extend(cluster.views().lost_updates(table.id).await.into_iter().map(|LostUpdate { loss, noticed }| {
-            vec![
-                t(&table.name),
-                t(&loss.key),
-                t(loss.operation.name()),
-                maybe(loss.lost_values()),
-                maybe(loss.kept),
-                t(catalog.site_name(loss.dot.site)),
-                time(micros(loss.dot.stamp)),
-                time(micros(noticed)),
-            ]
-        }));
+        rows.extend(cluster.views().lost_updates(table.id).await.into_iter().map(
+            |LostUpdate { loss, detected_at }| {
+                vec![
+                    t(&table.name),
+                    t(&loss.key),
+                    t(loss.operation.name()),
+                    optional_text(loss.lost_values()),
+                    optional_text(loss.kept),
+                    t(catalog.site_name(loss.dot.site)),
+                    time(micros(loss.dot.stamp)),
+                    time(micros(detected_at)),
+                ]
+            },
+        ));
     }
     rows
 }

@@ -5,10 +5,10 @@
 //! so the driver sends statements to any node.
 
 use super::bounds;
-use super::table::{Definition, Source, t, table as define};
+use super::table::{RowContext, SystemTableDefinition, t, table as define};
 use atoll_model::{FragmentBounds, Fragmentation, RepartitionState, Row, Securable, Table};
 
-pub(super) fn table() -> Definition {
+pub(super) fn table() -> SystemTableDefinition {
     define("maps", "table_name:t map:t", |s| {
         let Some(user) = current_user(s) else { return vec![] };
         let may_use = |table: &Table| !s.catalog.privileges_of(user, Securable::Relation(table.id)).is_empty();
@@ -16,22 +16,23 @@ pub(super) fn table() -> Definition {
     })
 }
 
-fn current_user<'a>(s: &'a Source<'_>) -> Option<&'a str> {
-    let setting = |name| s.settings.iter().find(|(known, _)| *known == name).map(|(_, value)| value.as_str());
+fn current_user<'a>(s: &'a RowContext<'_>) -> Option<&'a str> {
+    let setting =
+        |name| s.settings.iter().find(|(setting_name, _)| *setting_name == name).map(|(_, value)| value.as_str());
     setting("role").filter(|role| *role != "none").or_else(|| setting("session_authorization"))
 }
 
-fn row(source: &Source<'_>, table: &Table) -> Option<Row> {
-    // Drivers do not need `splitting`, and it would expose the bounds of past and ongoing splits.
-    let splitting = RepartitionState::default();
-    let mut bare = Table { indexes: vec![], checks: vec![], foreign_keys: vec![], splitting, ..table.clone() };
+fn row(source: &RowContext<'_>, table: &Table) -> Option<Row> {
+    // Drivers do not need `repartitioning`, and it would expose the bounds of past and ongoing splits.
+    let repartitioning = RepartitionState::default();
+    let mut stripped = Table { indexes: vec![], checks: vec![], foreign_keys: vec![], repartitioning, ..table.clone() };
     if table.fragments.iter().any(|fragment| bounds::are_hidden(source, table, &fragment.bounds)) {
-        bare.fragmentation = Fragmentation::None;
-        bare.fragments.truncate(1);
-        for fragment in &mut bare.fragments {
+        stripped.fragmentation = Fragmentation::None;
+        stripped.fragments.truncate(1);
+        for fragment in &mut stripped.fragments {
             fragment.bounds = FragmentBounds::All;
             fragment.replicas.clear();
         }
     }
-    Some(vec![t(&table.name), t(serde_json::to_string(&bare).ok()?)])
+    Some(vec![t(&table.name), t(serde_json::to_string(&stripped).ok()?)])
 }

@@ -6,23 +6,23 @@
 mod activity;
 mod atoll;
 mod bounds;
-mod creation;
+mod builtins;
 mod fragments;
 mod groups;
-mod information;
+mod information_schema;
 mod leaderless;
 mod maps;
 mod moves;
 mod nodes;
 mod relations;
 mod roles;
-mod statics;
+mod show_create;
 mod table;
 mod topics;
 mod transactions;
 mod views;
 
-use self::table::{Definition, SystemSchema, SystemTable};
+use self::table::{SystemSchema, SystemTable, SystemTableDefinition};
 use atoll_model::{Catalog, SYSTEM_SCHEMA, Table};
 use atoll_ports::cluster::Cluster;
 use datafusion::catalog::SchemaProvider;
@@ -34,36 +34,40 @@ use std::sync::Arc;
 pub fn schemas(catalog: &Arc<Catalog>, cluster: &Arc<dyn Cluster>) -> Vec<(&'static str, Arc<dyn SchemaProvider>)> {
     // Hide internal tables from the listings of user tables.
     let is_internal = |table: &Table| table.name.starts_with(SYSTEM_SCHEMA);
-    let users = match catalog.tables.values().any(|table| is_internal(table)) {
+    let user_catalog = match catalog.tables.values().any(|table| is_internal(table)) {
         false => catalog.clone(),
         true => {
-            let mut users = (**catalog).clone();
-            users.tables.retain(|_, table| !is_internal(table));
-            Arc::new(users)
+            let mut user_catalog = (**catalog).clone();
+            user_catalog.tables.retain(|_, table| !is_internal(table));
+            Arc::new(user_catalog)
         }
     };
-    let make = |definitions: Vec<Definition>| -> Arc<dyn SchemaProvider> {
-        Arc::new(SystemSchema::new(definitions, users.clone(), cluster.clone()))
+    let make_schema = |definitions: Vec<SystemTableDefinition>| -> Arc<dyn SchemaProvider> {
+        Arc::new(SystemSchema::new(definitions, user_catalog.clone(), cluster.clone()))
     };
-    let mut postgres = relations::tables();
-    postgres.extend(statics::tables());
-    postgres.extend(roles::tables());
-    postgres.extend(views::tables());
-    postgres.extend(activity::tables());
-    let mut standard = information::tables();
-    standard.extend(roles::information());
-    let own =
+    let mut pg_catalog_tables = relations::tables();
+    pg_catalog_tables.extend(builtins::tables());
+    pg_catalog_tables.extend(roles::tables());
+    pg_catalog_tables.extend(views::tables());
+    pg_catalog_tables.extend(activity::tables());
+    let mut information_schema_tables = information_schema::tables();
+    information_schema_tables.extend(roles::information_schema_tables());
+    let atoll_schema =
         Arc::new(SystemSchema::new(atoll_views(), catalog.clone(), cluster.clone()).with_internal_tables(catalog));
-    vec![("pg_catalog", make(postgres)), ("information_schema", make(standard)), ("atoll", own)]
+    vec![
+        ("pg_catalog", make_schema(pg_catalog_tables)),
+        ("information_schema", make_schema(information_schema_tables)),
+        ("atoll", atoll_schema),
+    ]
 }
 
 /// Returns the views of the schema `atoll`.
-fn atoll_views() -> Vec<Definition> {
+fn atoll_views() -> Vec<SystemTableDefinition> {
     [atoll::tables(), topics::tables(), activity::atoll_views()].concat()
 }
 
 /// Returns true if a scan reads a system table.
-pub(crate) fn is_system(scan: &TableScan) -> bool {
+pub(crate) fn scans_system_table(scan: &TableScan) -> bool {
     scan.source.downcast_ref::<DefaultTableSource>().is_some_and(|source| source.table_provider.is::<SystemTable>())
 }
 

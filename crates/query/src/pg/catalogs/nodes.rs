@@ -1,12 +1,12 @@
 //! `atoll.nodes`: the nodes of the cluster.
 
-use super::table::{Definition, b, t, table as define};
+use super::table::{SystemTableDefinition, b, t, table as define};
 use crate::rows::number;
 use atoll_model::Value;
 use atoll_ports::cluster::NodeInfo;
 use std::time::Duration;
 
-pub(super) fn table() -> Definition {
+pub(super) fn table() -> SystemTableDefinition {
     define(
         "nodes",
         "node:l address:t state:t is_coordinator:b epoch:l is_leader:b lag:l round_trip_us:l uptime_s:l crashes:l is_this:b",
@@ -17,14 +17,14 @@ pub(super) fn table() -> Definition {
                     Value::Int8(x.node.0.into()),
                     t(x.address),
                     t(x.state),
-                    b(x.coordinates.is_some()),
-                    x.coordinates.map_or(Value::Null, number),
-                    b(x.leads),
+                    b(x.coordinator_epoch.is_some()),
+                    x.coordinator_epoch.map_or(Value::Null, number),
+                    b(x.is_raft_leader),
                     x.lag.map_or(Value::Null, number),
                     x.round_trip.map_or(Value::Null, micros),
                     number(x.uptime.as_secs()),
                     Value::Int8(x.crashes.into()),
-                    b(x.is_this),
+                    b(x.is_local),
                 ]
             };
             s.cluster.nodes().into_iter().map(row).collect()

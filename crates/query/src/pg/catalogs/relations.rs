@@ -1,6 +1,6 @@
 //! The `pg_catalog` tables that describe relations, as read by psql's `\d`.
 
-use super::table::{Definition, Source, b, empty, maybe, o, t, table, texts};
+use super::table::{RowContext, SystemTableDefinition, b, empty, o, optional_text, t, table, texts};
 use crate::pg::functions::definitions as def;
 use crate::privileges::show;
 use atoll_model::{Column, Deferral, Generated, RelationId, Row, Securable, SqlType, Table, Value};
@@ -14,7 +14,7 @@ const ATTRIBUTE: &str = "attrelid:o attname:t atttypid:o attstattarget:i attlen:
     attbyval:b attalign:t attstorage:t attcompression:t attnotnull:b atthasdef:b atthasmissing:b attidentity:t attgenerated:t \
     attisdropped:b attislocal:b attinhcount:i attcollation:o attacl:T attoptions:T attfdwoptions:T attmissingval:t";
 
-pub(super) fn tables() -> Vec<Definition> {
+pub(super) fn tables() -> Vec<SystemTableDefinition> {
     vec![
         table("pg_class", CLASS, classes).with_views(),
         table("pg_attribute", ATTRIBUTE, attributes).with_views(),
@@ -43,7 +43,7 @@ pub(super) fn tables() -> Vec<Definition> {
                 s.catalog
                     .tables
                     .values()
-                    .filter(|x| def::is_declared(s.catalog, x))
+                    .filter(|x| def::has_declared_fragments(s.catalog, x))
                     .map(|x| {
                         let strategy = def::partition_key(x)
                             .unwrap_or_default()
@@ -100,8 +100,8 @@ pub(super) fn tables() -> Vec<Definition> {
                 .filter_map(|q| {
                     let (table, column) = q.owned_by?;
                     let table = s.catalog.tables.get(&table)?;
-                    let always = table.columns.iter().find(|c| c.id == column)?;
-                    let kind = if matches!(always.generated, Some(Generated::Always(_))) { "i" } else { "a" };
+                    let owning_column = table.columns.iter().find(|c| c.id == column)?;
+                    let kind = if matches!(owning_column.generated, Some(Generated::Always(_))) { "i" } else { "a" };
                     let number = i32::from(def::attnum(table, column)?);
                     Some(vec![o(1259), o(q.id.0), Value::Int4(0), o(1259), o(table.id.0), Value::Int4(number), t(kind)])
                 })
@@ -118,27 +118,27 @@ pub(super) fn tables() -> Vec<Definition> {
 }
 
 /// Returns the row, byte and modification counts of a table.
-pub(super) fn size(s: &Source<'_>, table: &Table) -> (i64, i64, i64) {
+pub(super) fn table_size(s: &RowContext<'_>, table: &Table) -> (i64, i64, i64) {
     let mut sum = (0u64, 0u64, 0u64);
     for fragment in &table.fragments {
-        let one = s.cluster.sites().statistics(table, fragment.id);
-        sum = (sum.0 + one.rows, sum.1 + one.bytes, sum.2 + one.modifications);
+        let statistics = s.cluster.sites().statistics(table, fragment.id);
+        sum = (sum.0 + statistics.rows, sum.1 + statistics.bytes, sum.2 + statistics.change_version);
     }
     let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     (signed(sum.0), signed(sum.1), signed(sum.2))
 }
 
 /// Returns the explicitly declared fragments, with their tables.
-fn fragments<'s>(s: &'s Source<'_>) -> impl Iterator<Item = (&'s Table, &'s atoll_model::Fragment)> {
+fn fragments<'s>(s: &'s RowContext<'_>) -> impl Iterator<Item = (&'s Table, &'s atoll_model::Fragment)> {
     s.catalog
         .tables
         .values()
-        .filter(|x| def::is_declared(s.catalog, x))
+        .filter(|x| def::has_declared_fragments(s.catalog, x))
         .flat_map(|x| x.fragments.partitions().map(move |f| (&**x, f)))
 }
 
 /// Returns true if the table is on either side of a foreign key, which PostgreSQL implements with triggers.
-pub(super) fn has_triggers(s: &Source<'_>, table: &Table) -> bool {
+pub(super) fn has_triggers(s: &RowContext<'_>, table: &Table) -> bool {
     !table.foreign_keys.is_empty()
         || s.catalog.tables.values().any(|x| x.foreign_keys.iter().any(|k| k.parent == table.id))
 }
@@ -150,15 +150,15 @@ struct Class {
     am: i64,
     natts: usize,
     checks: usize,
-    indexed: bool,
-    triggers: bool,
-    children: bool,
+    has_indexes: bool,
+    has_triggers: bool,
+    has_children: bool,
     tuples: i64,
     bytes: i64,
     partition: Option<String>,
     owner: i64,
     /// The access control list, as an array or NULL.
-    access: Value,
+    acl: Value,
 }
 
 impl Class {
@@ -178,15 +178,15 @@ impl Class {
             Value::Float4(self.tuples as f32),
             Value::Int4(0),
             o(0),
-            b(self.indexed),
+            b(self.has_indexes),
             b(false),
             t("p"),
             t(self.kind),
             Value::Int2(i16::try_from(self.natts).unwrap_or(i16::MAX)),
             Value::Int2(i16::try_from(self.checks).unwrap_or(i16::MAX)),
             b(self.kind == "v"),
-            b(self.triggers),
-            b(self.children),
+            b(self.has_triggers),
+            b(self.has_children),
             b(false),
             b(false),
             b(true),
@@ -195,19 +195,19 @@ impl Class {
             o(0),
             o(0),
             o(0),
-            self.access,
+            self.acl,
             Value::Null,
-            maybe(self.partition),
+            optional_text(self.partition),
         ]
     }
 }
 
-fn classes(s: &Source<'_>) -> Vec<Row> {
+fn classes(s: &RowContext<'_>) -> Vec<Row> {
     let mut rows = vec![];
-    let plain = |of: RelationId, oid: i64, name: &str, kind, natts| Class {
-        owner: def::role_oid(s.catalog, s.catalog.owner_of(of)),
+    let default_class = |relation_id: RelationId, oid: i64, name: &str, kind, natts| Class {
+        owner: def::role_oid(s.catalog, s.catalog.owner_of(relation_id)),
         // Indexes have no access control list.
-        access: match show::format_acl(s.catalog, Securable::Relation(of)) {
+        acl: match show::format_acl(s.catalog, Securable::Relation(relation_id)) {
             Some(list) if kind != "i" => texts(list),
             _ => Value::Null,
         },
@@ -217,38 +217,38 @@ fn classes(s: &Source<'_>) -> Vec<Row> {
         am: 0,
         natts,
         checks: 0,
-        indexed: false,
-        triggers: false,
-        children: false,
+        has_indexes: false,
+        has_triggers: false,
+        has_children: false,
         tuples: -1,
         bytes: 0,
         partition: None,
     };
     for x in s.catalog.tables.values() {
-        let declared = def::is_declared(s.catalog, x);
+        let declared = def::has_declared_fragments(s.catalog, x);
         let natts = x.columns.iter().filter(|c| !c.hidden).count();
-        let (tuples, bytes, _) = size(s, x);
+        let (tuples, bytes, _) = table_size(s, x);
         let class = |oid: i64, name: &str, kind| Class {
             am: if kind == "r" { 2 } else { 0 },
             checks: x.checks.len(),
-            indexed: x.primary_key.is_some() || !x.indexes.is_empty(),
-            triggers: has_triggers(s, x),
-            ..plain(x.id, oid, name, kind, natts)
+            has_indexes: x.primary_key.is_some() || !x.indexes.is_empty(),
+            has_triggers: has_triggers(s, x),
+            ..default_class(x.id, oid, name, kind, natts)
         };
         let kind = match s.catalog.materialized.contains_key(&x.id) {
             true => "m",
             false if declared => "p",
             false => "r",
         };
-        rows.push(Class { children: declared, tuples, bytes, ..class(i64::from(x.id.0), &x.name, kind) }.row());
+        rows.push(Class { has_children: declared, tuples, bytes, ..class(i64::from(x.id.0), &x.name, kind) }.row());
         if declared {
             for f in x.fragments.partitions() {
-                let one = s.cluster.sites().statistics(x, f.id);
-                let bounds = super::bounds::text(s, x, &f.bounds);
+                let statistics = s.cluster.sites().statistics(x, f.id);
+                let bounds = super::bounds::format_bounds(s, x, &f.bounds);
                 rows.push(
                     Class {
-                        tuples: i64::try_from(one.rows).unwrap_or(i64::MAX),
-                        bytes: i64::try_from(one.bytes).unwrap_or(i64::MAX),
+                        tuples: i64::try_from(statistics.rows).unwrap_or(i64::MAX),
+                        bytes: i64::try_from(statistics.bytes).unwrap_or(i64::MAX),
                         partition: Some(bounds),
                         ..class(i64::from(f.id.0), &f.name, "r")
                     }
@@ -257,20 +257,21 @@ fn classes(s: &Source<'_>) -> Vec<Row> {
             }
         }
         if let Some(key) = &x.primary_key {
-            rows.push(Class { am: 403, ..plain(x.id, def::index_oid(x, None), key, "i", x.key.len()) }.row());
+            rows.push(Class { am: 403, ..default_class(x.id, def::index_oid(x, None), key, "i", x.key.len()) }.row());
         }
         for i in &x.indexes {
             rows.push(
-                Class { am: 403, ..plain(x.id, def::index_oid(x, Some(i)), &i.name, "i", i.columns.len()) }.row(),
+                Class { am: 403, ..default_class(x.id, def::index_oid(x, Some(i)), &i.name, "i", i.columns.len()) }
+                    .row(),
             );
         }
     }
     for v in s.catalog.views.values() {
         let natts = s.views.get(&v.id).map_or(v.columns.len(), Vec::len);
-        rows.push(plain(v.id, i64::from(v.id.0), &v.name, "v", natts).row());
+        rows.push(default_class(v.id, i64::from(v.id.0), &v.name, "v", natts).row());
     }
     for q in s.catalog.sequences.values() {
-        rows.push(plain(q.id, i64::from(q.id.0), &q.name, "S", 3).row());
+        rows.push(default_class(q.id, i64::from(q.id.0), &q.name, "S", 3).row());
     }
     rows
 }
@@ -295,13 +296,13 @@ pub(super) fn alignment(ty: &SqlType) -> &'static str {
 pub(super) fn storage(ty: &SqlType) -> &'static str {
     match ty {
         SqlType::Numeric(_) => "m",
-        ty if length(ty) < 0 => "x",
+        ty if type_length(ty) < 0 => "x",
         _ => "p",
     }
 }
 
 /// Returns a type's `typlen`: its size in bytes, or -1 for variable length.
-pub(super) fn length(ty: &SqlType) -> i16 {
+pub(super) fn type_length(ty: &SqlType) -> i16 {
     match ty {
         SqlType::Bool => 1,
         SqlType::Int2 => 2,
@@ -335,12 +336,12 @@ fn attribute(
         t(name),
         o(ty.pg_oid()),
         Value::Int4(-1),
-        Value::Int2(length(ty)),
+        Value::Int2(type_length(ty)),
         Value::Int2(number),
         Value::Int4(i32::from(matches!(ty, SqlType::Array(_)))),
         Value::Int4(-1),
         Value::Int4(def::typmod(ty)),
-        b(length(ty) > 0 && length(ty) <= 8),
+        b(type_length(ty) > 0 && type_length(ty) <= 8),
         t(alignment(ty)),
         t(storage(ty)),
         t(""),
@@ -370,7 +371,7 @@ fn identity(column: &Column) -> &'static str {
 }
 
 /// Returns a column's default as SQL.
-pub(in crate::pg) fn default_of(s: &Source<'_>, column: &Column) -> Option<String> {
+pub(in crate::pg) fn default_of(s: &RowContext<'_>, column: &Column) -> Option<String> {
     match &column.generated {
         Some(Generated::ByDefault(id)) => {
             let sequence = s.catalog.sequences.get(id)?;
@@ -381,58 +382,66 @@ pub(in crate::pg) fn default_of(s: &Source<'_>, column: &Column) -> Option<Strin
     }
 }
 
-fn attributes(s: &Source<'_>) -> Vec<Row> {
+fn attributes(s: &RowContext<'_>) -> Vec<Row> {
     let mut rows = vec![];
     for x in s.catalog.tables.values() {
         let columns: Vec<&Column> = x.columns.iter().filter(|c| !c.hidden).collect();
         let mut relations = vec![i64::from(x.id.0)];
-        if def::is_declared(s.catalog, x) {
+        if def::has_declared_fragments(s.catalog, x) {
             relations.extend(x.fragments.partitions().map(|f| i64::from(f.id.0)));
         }
         for relation in relations {
-            for (at, c) in (1..).zip(&columns) {
-                rows.push(attribute(relation, at, &c.name, &c.ty, c.not_null, default_of(s, c).is_some(), identity(c)));
+            for (attnum, c) in (1..).zip(&columns) {
+                rows.push(attribute(
+                    relation,
+                    attnum,
+                    &c.name,
+                    &c.ty,
+                    c.not_null,
+                    default_of(s, c).is_some(),
+                    identity(c),
+                ));
             }
         }
         let key = x.primary_key.as_ref().map(|_| (None, &x.key));
         for (index, ids) in key.into_iter().chain(x.indexes.iter().map(|i| (Some(i), &i.columns))) {
-            for (at, id) in (1..).zip(ids) {
+            for (attnum, id) in (1..).zip(ids) {
                 if let Some(p) = x.position(*id) {
                     let c = &x.columns[p];
-                    rows.push(attribute(def::index_oid(x, index), at, &c.name, &c.ty, false, false, ""));
+                    rows.push(attribute(def::index_oid(x, index), attnum, &c.name, &c.ty, false, false, ""));
                 }
             }
         }
     }
     for (view, columns) in &s.views {
-        for (at, (name, ty)) in (1..).zip(columns) {
-            rows.push(attribute(i64::from(view.0), at, name, ty, false, false, ""));
+        for (attnum, (name, ty)) in (1..).zip(columns) {
+            rows.push(attribute(i64::from(view.0), attnum, name, ty, false, false, ""));
         }
     }
     for q in s.catalog.sequences.values() {
-        for (at, (name, ty)) in
+        for (attnum, (name, ty)) in
             (1..).zip([("last_value", SqlType::Int8), ("log_cnt", SqlType::Int8), ("is_called", SqlType::Bool)])
         {
-            rows.push(attribute(i64::from(q.id.0), at, name, &ty, true, false, ""));
+            rows.push(attribute(i64::from(q.id.0), attnum, name, &ty, true, false, ""));
         }
     }
     rows
 }
 
-fn defaults(s: &Source<'_>) -> Vec<Row> {
+fn defaults(s: &RowContext<'_>) -> Vec<Row> {
     let mut rows = vec![];
     for x in s.catalog.tables.values() {
-        for (at, c) in (1i16..).zip(x.columns.iter().filter(|c| !c.hidden)) {
+        for (attnum, c) in (1i16..).zip(x.columns.iter().filter(|c| !c.hidden)) {
             if let Some(default) = default_of(s, c) {
-                let oid = def::default_oid(x, at);
-                rows.push(vec![o(oid), o(x.id.0), Value::Int2(at), t(default)]);
+                let oid = def::default_oid(x, attnum);
+                rows.push(vec![o(oid), o(x.id.0), Value::Int2(attnum), t(default)]);
             }
         }
     }
     rows
 }
 
-fn indexes(s: &Source<'_>) -> Vec<Row> {
+fn indexes(s: &RowContext<'_>) -> Vec<Row> {
     let mut rows = vec![];
     for x in s.catalog.tables.values() {
         let key = x.primary_key.as_ref().map(|_| (None, &x.key, true));
@@ -469,7 +478,7 @@ fn indexes(s: &Source<'_>) -> Vec<Row> {
     rows
 }
 
-fn constraints(s: &Source<'_>) -> Vec<Row> {
+fn constraints(s: &RowContext<'_>) -> Vec<Row> {
     let action = |a: atoll_model::ReferentialAction| match a {
         atoll_model::ReferentialAction::NoAction => "a",
         atoll_model::ReferentialAction::Cascade => "c",
@@ -477,7 +486,7 @@ fn constraints(s: &Source<'_>) -> Vec<Row> {
     };
     let mut rows = vec![];
     for x in s.catalog.tables.values() {
-        for (at, constraint) in def::constraints(x).iter().enumerate() {
+        for (constraint_index, constraint) in def::constraints(x).iter().enumerate() {
             let (name, kind, index, columns) = match constraint {
                 def::Constraint::Primary(name) => (*name, "p", def::index_oid(x, None), def::attnums(x, &x.key)),
                 def::Constraint::Unique(i) => {
@@ -485,7 +494,7 @@ fn constraints(s: &Source<'_>) -> Vec<Row> {
                 }
                 def::Constraint::Check(name, expression) => {
                     let names = crate::pg::parse::parse_expression(expression)
-                        .map(|e| crate::ddl::columns_of(&e))
+                        .map(|e| crate::ddl::referenced_columns(&e))
                         .unwrap_or_default();
                     let ids: Vec<_> = names.iter().filter_map(|n| x.position_of(n)).map(|p| x.columns[p].id).collect();
                     (*name, "c", 0, def::attnums(x, &ids))
@@ -499,7 +508,7 @@ fn constraints(s: &Source<'_>) -> Vec<Row> {
             let (on_update, on_delete, matching) =
                 foreign.map_or((" ", " ", " "), |(key, _)| (action(key.on_update), action(key.on_delete), "s"));
             rows.push(vec![
-                o(def::constraint_oid(x, at)),
+                o(def::constraint_oid(x, constraint_index)),
                 t(name),
                 o(def::PUBLIC),
                 t(kind),

@@ -3,14 +3,14 @@
 //!
 //! Invariant: none of these views exposes a password or a verifier.
 
-use super::table::{Definition, Source, b, o, t, table, time};
+use super::table::{RowContext, SystemTableDefinition, b, o, t, table, time};
 use crate::pg::functions::definitions as def;
 use atoll_model::{Privileges, Row, Securable, Value};
 
 const GRANTS: &str =
     "grantor:t grantee:t table_catalog:t table_schema:t table_name:t privilege_type:t is_grantable:t with_hierarchy:t";
 
-pub(super) fn tables() -> Vec<Definition> {
+pub(super) fn tables() -> Vec<SystemTableDefinition> {
     vec![
         table(
             "pg_roles",
@@ -70,7 +70,7 @@ pub(super) fn tables() -> Vec<Definition> {
 
 /// Returns the `information_schema` views. PostgreSQL shows only the privileges that the user granted or holds, but
 /// here every user sees all of them.
-pub(super) fn information() -> Vec<Definition> {
+pub(super) fn information_schema_tables() -> Vec<SystemTableDefinition> {
     vec![
         table("table_privileges", GRANTS, |s| grants(s, true)),
         table("role_table_grants", GRANTS, |s| grants(s, false)),
@@ -78,18 +78,18 @@ pub(super) fn information() -> Vec<Definition> {
     ]
 }
 
-fn grants(s: &Source<'_>, public: bool) -> Vec<Row> {
+fn grants(s: &RowContext<'_>, include_public: bool) -> Vec<Row> {
     let tables = s.catalog.tables.values().map(|x| (x.id, &x.name));
     let mut rows = vec![];
     for (id, name) in tables.chain(s.catalog.views.values().map(|v| (v.id, &v.name))) {
         let owner = s.catalog.owner_of(id);
         for entry in s.catalog.effective_acl(Securable::Relation(id)) {
-            if entry.grantee.is_none() && !public {
+            if entry.grantee.is_none() && !include_public {
                 continue;
             }
             // The owner can grant every privilege.
             let is_owner = entry.grantee.as_deref() == Some(owner);
-            for (privilege, _, word) in entry.privileges.iter() {
+            for (privilege, _, privilege_name) in entry.privileges.iter() {
                 let yes = |yes: bool| t(if yes { "YES" } else { "NO" });
                 rows.push(vec![
                     t(&entry.grantor),
@@ -97,7 +97,7 @@ fn grants(s: &Source<'_>, public: bool) -> Vec<Row> {
                     t("atoll"),
                     t("public"),
                     t(name),
-                    t(word),
+                    t(privilege_name),
                     yes(is_owner || entry.grantable.contains(privilege)),
                     yes(privilege == Privileges::SELECT),
                 ]);

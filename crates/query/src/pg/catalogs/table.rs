@@ -23,7 +23,7 @@ use std::fmt;
 use std::sync::Arc;
 
 /// The inputs from which a system table's rows are generated.
-pub struct Source<'a> {
+pub struct RowContext<'a> {
     /// The catalog.
     pub catalog: &'a Catalog,
     /// The cluster, for statistics.
@@ -39,7 +39,7 @@ pub struct Source<'a> {
 }
 
 /// The inputs for a system table whose rows need remote calls.
-pub struct AsyncSource {
+pub struct AsyncRowContext {
     /// The cluster.
     pub cluster: Arc<dyn Cluster>,
     /// The current session, if any.
@@ -52,14 +52,14 @@ pub struct AsyncSource {
 #[derive(Clone, Copy)]
 enum RowGenerator {
     /// Uses only local state.
-    Local(fn(&Source<'_>) -> Vec<Row>),
+    Local(fn(&RowContext<'_>) -> Vec<Row>),
     /// Queries sites or other nodes.
-    Remote(fn(AsyncSource) -> BoxFuture<'static, Vec<Row>>),
+    Remote(fn(AsyncRowContext) -> BoxFuture<'static, Vec<Row>>),
 }
 
 /// The definition of a system table.
 #[derive(Clone)]
-pub struct Definition {
+pub struct SystemTableDefinition {
     /// The table name.
     pub name: &'static str,
     pub(super) columns: Vec<(&'static str, SqlType)>,
@@ -68,28 +68,32 @@ pub struct Definition {
     /// Positions of the `oid` columns.
     oids: Vec<usize>,
     rows: RowGenerator,
-    views: bool,
+    needs_view_columns: bool,
     /// Position of the first of the trailing columns that need fragment loads.
-    loads: Option<usize>,
+    first_load_column: Option<usize>,
 }
 
-impl Definition {
+impl SystemTableDefinition {
     /// Declares that the rows need the columns of the views.
     pub fn with_views(mut self) -> Self {
-        self.views = true;
+        self.needs_view_columns = true;
         self
     }
 
     /// Declares that the columns from `column` onward need fragment loads, which are fetched from all nodes.
     pub fn with_loads(mut self, column: &str) -> Self {
-        self.loads = self.columns.iter().position(|(name, _)| *name == column);
+        self.first_load_column = self.columns.iter().position(|(name, _)| *name == column);
         self
     }
 }
 
 /// Defines a table. Columns are written as `name:type` with a one-letter type: o oid, t text, i int4, s int2, l int8, b
 /// boolean, f real, d double, z timestamptz, j jsonb, v int2vector, w oidvector. Upper case denotes an array.
-pub fn table(name: &'static str, columns: &'static str, rows: fn(&Source<'_>) -> Vec<Row>) -> Definition {
+pub fn table(
+    name: &'static str,
+    columns: &'static str,
+    rows: fn(&RowContext<'_>) -> Vec<Row>,
+) -> SystemTableDefinition {
     define(name, columns, RowGenerator::Local(rows))
 }
 
@@ -97,17 +101,17 @@ pub fn table(name: &'static str, columns: &'static str, rows: fn(&Source<'_>) ->
 pub fn async_table(
     name: &'static str,
     columns: &'static str,
-    rows: fn(AsyncSource) -> BoxFuture<'static, Vec<Row>>,
-) -> Definition {
+    rows: fn(AsyncRowContext) -> BoxFuture<'static, Vec<Row>>,
+) -> SystemTableDefinition {
     define(name, columns, RowGenerator::Remote(rows))
 }
 
-fn define(name: &'static str, columns: &'static str, rows: RowGenerator) -> Definition {
+fn define(name: &'static str, columns: &'static str, rows: RowGenerator) -> SystemTableDefinition {
     let (mut vectors, mut oids) = (vec![], vec![]);
     let columns = columns
         .split_whitespace()
         .enumerate()
-        .map(|(at, column)| {
+        .map(|(position, column)| {
             let (name, letter) = column.split_once(':').unwrap_or((column, "t"));
             let scalar = match letter.to_ascii_lowercase().as_str() {
                 "o" | "l" | "w" => SqlType::Int8,
@@ -122,20 +126,20 @@ fn define(name: &'static str, columns: &'static str, rows: RowGenerator) -> Defi
             };
             let vector = matches!(letter, "v" | "w");
             if vector {
-                vectors.push(at);
+                vectors.push(position);
             }
             if letter == "o" {
-                oids.push(at);
+                oids.push(position);
             }
             let array = vector || letter.chars().all(|c| c.is_ascii_uppercase());
             (name, if array { SqlType::Array(Box::new(scalar)) } else { scalar })
         })
         .collect();
-    Definition { name, columns, vectors, oids, rows, views: false, loads: None }
+    SystemTableDefinition { name, columns, vectors, oids, rows, needs_view_columns: false, first_load_column: None }
 }
 
 /// Defines a table that is always empty, because no such objects exist.
-pub fn empty(name: &'static str, columns: &'static str) -> Definition {
+pub fn empty(name: &'static str, columns: &'static str) -> SystemTableDefinition {
     table(name, columns, |_| vec![])
 }
 
@@ -155,7 +159,7 @@ pub fn b(value: bool) -> Value {
 }
 
 /// Builds a text value or NULL.
-pub fn maybe(text: Option<String>) -> Value {
+pub fn optional_text(text: Option<String>) -> Value {
     text.map_or(Value::Null, Value::Text)
 }
 
@@ -186,16 +190,20 @@ impl SystemSchema {
         self.internal.as_ref()?.table(&format!("{SYSTEM_SCHEMA}{name}"))
     }
 
-    pub(super) fn new(definitions: Vec<Definition>, catalog: Arc<Catalog>, cluster: Arc<dyn Cluster>) -> Self {
+    pub(super) fn new(
+        definitions: Vec<SystemTableDefinition>,
+        catalog: Arc<Catalog>,
+        cluster: Arc<dyn Cluster>,
+    ) -> Self {
         let tables = definitions
             .into_iter()
             .map(|definition| {
                 let mut fields: Vec<Field> = definition.columns.iter().map(|(n, t)| t.field(n, true)).collect();
-                for at in &definition.vectors {
-                    fields[*at].metadata_mut().insert(VECTOR.into(), "yes".into());
+                for position in &definition.vectors {
+                    fields[*position].metadata_mut().insert(VECTOR.into(), "yes".into());
                 }
-                for at in &definition.oids {
-                    fields[*at].metadata_mut().insert(OID.into(), "yes".into());
+                for position in &definition.oids {
+                    fields[*position].metadata_mut().insert(OID.into(), "yes".into());
                 }
                 let schema = Arc::new(Schema::new(fields));
                 let name = definition.name;
@@ -230,7 +238,7 @@ impl SchemaProvider for SystemSchema {
 }
 
 pub(super) struct SystemTable {
-    definition: Definition,
+    definition: SystemTableDefinition,
     schema: SchemaRef,
     catalog: Arc<Catalog>,
     cluster: Arc<dyn Cluster>,
@@ -287,21 +295,27 @@ impl TableProvider for SystemTable {
         _: &[Expr],
         _: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>, DataFusionError> {
-        let views = if self.definition.views { self.views(session).await? } else { BTreeMap::new() };
+        let views = if self.definition.needs_view_columns { self.views(session).await? } else { BTreeMap::new() };
         let hooks = session.config_options().extensions.get::<SessionHooks>().and_then(|h| h.0.as_ref());
         let settings = hooks.map(|h| h.settings()).unwrap_or_default();
-        let is_read = |first: usize| projection.is_none_or(|columns| columns.iter().any(|at| *at >= first));
-        let loads = match self.definition.loads.filter(|first| is_read(*first)).map(|_| self.cluster.splitter()) {
-            Some(splitter) => splitter.loads().await.into_iter().map(|load| (load.fragment, load)).collect(),
-            None => BTreeMap::new(),
-        };
+        let is_read = |first: usize| projection.is_none_or(|columns| columns.iter().any(|position| *position >= first));
+        let loads =
+            match self.definition.first_load_column.filter(|first| is_read(*first)).map(|_| self.cluster.splitter()) {
+                Some(splitter) => splitter.loads().await.into_iter().map(|load| (load.fragment, load)).collect(),
+                None => BTreeMap::new(),
+            };
         let rows = match self.definition.rows {
-            RowGenerator::Local(rows) => {
-                rows(&Source { catalog: &self.catalog, cluster: &self.cluster, views, loads, settings, session: hooks })
-            }
+            RowGenerator::Local(rows) => rows(&RowContext {
+                catalog: &self.catalog,
+                cluster: &self.cluster,
+                views,
+                loads,
+                settings,
+                session: hooks,
+            }),
             RowGenerator::Remote(rows) => {
                 let functions = session.scalar_functions().clone();
-                rows(AsyncSource { cluster: self.cluster.clone(), session: hooks.cloned(), functions }).await
+                rows(AsyncRowContext { cluster: self.cluster.clone(), session: hooks.cloned(), functions }).await
             }
         };
         let types: Vec<SqlType> = self.definition.columns.iter().map(|(_, t)| t.clone()).collect();

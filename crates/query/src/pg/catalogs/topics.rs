@@ -1,8 +1,8 @@
 //! Views of topics, consumers and materialized views, including their progress and last errors.
 
-use super::creation;
-use super::relations::size;
-use super::table::{AsyncSource, Definition, async_table, maybe, o, t, table, time};
+use super::relations::table_size;
+use super::show_create;
+use super::table::{AsyncRowContext, SystemTableDefinition, async_table, o, optional_text, t, table, time};
 use crate::clock;
 use crate::jobs::batch_plan::BatchPlan;
 use crate::jobs::offsets;
@@ -15,7 +15,7 @@ use atoll_ports::site::{BranchOptions, KeyRange, ScanRequest};
 use futures::{FutureExt as _, TryStreamExt as _};
 use std::sync::Arc;
 
-pub(super) fn tables() -> Vec<Definition> {
+pub(super) fn tables() -> Vec<SystemTableDefinition> {
     vec![
         table(
             "topics",
@@ -24,14 +24,16 @@ pub(super) fn tables() -> Vec<Definition> {
                 let topics = s.catalog.topics.iter().filter_map(|(id, topic)| Some((s.catalog.tables.get(id)?, topic)));
                 topics
                     .map(|(table, topic)| {
-                        let (events, bytes, _) = size(s, table);
+                        let (events, bytes, _) = table_size(s, table);
                         let retention = topic.retention.map_or(Value::Null, rows::number);
                         let owner = t(s.catalog.owner_of(table.id));
                         let [events, bytes, broker, broker_name] = match &topic.broker {
-                            Some(at) => [Value::Null, Value::Null, t(&at.site), t(&at.name)],
+                            Some(broker_topic) => {
+                                [Value::Null, Value::Null, t(&broker_topic.site), t(&broker_topic.name)]
+                            }
                             None => [Value::Int8(events), Value::Int8(bytes), Value::Null, Value::Null],
                         };
-                        let definition = t(creation::topic_ddl(s, table, topic));
+                        let definition = t(show_create::topic_ddl(s, table, topic));
                         vec![
                             o(table.id.0),
                             t(&table.name),
@@ -59,11 +61,11 @@ pub(super) fn tables() -> Vec<Definition> {
                             o(table.id.0),
                             t(&table.name),
                             t(s.catalog.owner_of(table.id)),
-                            Value::Int8(size(s, table).0),
+                            Value::Int8(table_size(s, table).0),
                             view.refresh.map_or(Value::Null, rows::number),
                             time(view.as_of),
-                            maybe(s.session.and_then(|session| session.job_error(table.id))),
-                            t(creation::materialized_view_ddl(s, table, view)),
+                            optional_text(s.session.and_then(|session| session.job_error(table.id))),
+                            t(show_create::materialized_view_ddl(s, table, view)),
                         ]
                     })
                     .collect()
@@ -88,30 +90,34 @@ pub(super) fn tables() -> Vec<Definition> {
     ]
 }
 
-async fn row(context: &AsyncSource, catalog: &Catalog, consumer: &Consumer) -> Row {
+async fn row(context: &AsyncRowContext, catalog: &Catalog, consumer: &Consumer) -> Row {
     let cluster = &context.cluster;
-    let (waiting, lag) = match catalog.broker_topic(consumer.topic) {
-        None => match count_events(cluster, catalog, consumer.waiting).await {
-            Some((count, Some(first))) => (rows::number(count), uuids::time_of(&first).map(clock::seconds_since)),
+    let (pending_count, lag) = match catalog.broker_topic(consumer.topic) {
+        None => match count_events(cluster, catalog, consumer.queue_table).await {
+            Some((count, Some(smallest_id))) => {
+                (rows::number(count), uuids::time_of(&smallest_id).map(clock::seconds_since))
+            }
             Some((_, None)) => (Value::Int8(0), Some(0.0)),
             None => (Value::Null, None),
         },
         Some(_) => match backlog(cluster, consumer).await {
-            Some((waiting, since)) => (rows::number(waiting), Some(since.map_or(0.0, clock::seconds_since))),
+            Some((pending_count, since)) => {
+                (rows::number(pending_count), Some(since.map_or(0.0, clock::seconds_since)))
+            }
             None => (Value::Null, None),
         },
     };
-    let rejected = count_events(cluster, catalog, consumer.rejected).await;
+    let rejected = count_events(cluster, catalog, consumer.dead_letter_table).await;
     let definition = &consumer.definition;
     vec![
         o(consumer.id.0),
         t(&definition.name),
         t(&definition.topic),
-        t(catalog.owner_of(consumer.waiting)),
-        waiting,
+        t(catalog.owner_of(consumer.queue_table)),
+        pending_count,
         lag.map_or(Value::Null, Value::Float8),
         rejected.map_or(Value::Null, |(count, _)| rows::number(count)),
-        maybe(context.session.as_ref().and_then(|session| session.job_error(consumer.waiting))),
+        optional_text(context.session.as_ref().and_then(|session| session.job_error(consumer.queue_table))),
         t(consumer_ddl(definition)),
         Value::Bool(BatchPlan::of(catalog, &context.functions, consumer).is_some()),
     ]
@@ -137,10 +143,10 @@ async fn count_events(
     let table = catalog.tables.get(&table)?;
     let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
     txn.begin_statement().await.ok()?;
-    let mut first: Option<String> = None;
+    let mut smallest_id: Option<String> = None;
     // The queue and dead-letter tables of a Kafka consumer have no event ID column.
     let (key, mut count) = (table.position_of(EVENT_ID).unwrap_or(0), 0);
-    for (at, fragment) in table.fragments.iter().enumerate() {
+    for (fragment_index, fragment) in table.fragments.iter().enumerate() {
         let request = ScanRequest {
             columns: vec![key],
             index: None,
@@ -149,28 +155,28 @@ async fn count_events(
             limit: Some(MAX_COUNTED_EVENTS.into()),
             batch_size: MAX_COUNTED_EVENTS.into(),
         };
-        let mut seen = 0;
-        let (_, mut rows) = txn.scan(&FragmentRef { table: table.clone(), at }, request).ok()?;
+        let mut scanned_rows = 0;
+        let (_, mut rows) = txn.scan(&FragmentRef { table: table.clone(), position: fragment_index }, request).ok()?;
         while let Some(batch) = rows.try_next().await.ok()? {
-            seen += batch.num_rows() as u64;
+            scanned_rows += batch.num_rows() as u64;
             for row in
                 rows::from_batch(&batch.slice(0, batch.num_rows().min(1)), std::slice::from_ref(&table.columns[key].ty))
                     .ok()?
             {
                 if let Some(Value::Text(id)) = row.into_iter().next()
-                    && first.as_ref().is_none_or(|first| id < *first)
+                    && smallest_id.as_ref().is_none_or(|smallest_id| id < *smallest_id)
                 {
-                    first = Some(id);
+                    smallest_id = Some(id);
                 }
             }
         }
-        count += if seen < u64::from(MAX_COUNTED_EVENTS) {
-            seen
+        count += if scanned_rows < u64::from(MAX_COUNTED_EVENTS) {
+            scanned_rows
         } else {
-            seen.max(cluster.sites().statistics(table, fragment.id).rows)
+            scanned_rows.max(cluster.sites().statistics(table, fragment.id).rows)
         };
     }
-    Some((count, first))
+    Some((count, smallest_id))
 }
 
 /// Returns the CREATE CONSUMER statement for a consumer.

@@ -1,25 +1,25 @@
 //! Views of transactions: active ones, branches prepared at sites, and the outcomes of recent ones.
 
-use super::table::{AsyncSource, Definition, async_table, b, maybe, t, texts, time};
+use super::table::{AsyncRowContext, SystemTableDefinition, async_table, b, optional_text, t, texts, time};
 use atoll_model::Value;
 use futures::FutureExt as _;
 
-pub(super) fn tables() -> Vec<Definition> {
+pub(super) fn tables() -> Vec<SystemTableDefinition> {
     vec![
         async_table(
             "transactions",
             "transaction_id:l transaction_name:t state:t participants:T pending:T began:z age_ms:l isolation:t has_writes:b",
-            |AsyncSource { cluster, .. }| {
+            |AsyncRowContext { cluster, .. }| {
                 let row = |x: atoll_ports::cluster::TransactionInfo| {
                     vec![
                         x.id.and_then(|id| i64::try_from(id).ok()).map_or(Value::Null, Value::Int8),
-                        maybe(x.name),
+                        optional_text(x.name),
                         t(x.state.name()),
                         texts(x.participants),
                         texts(x.pending),
-                        time(x.began),
-                        age(x.began),
-                        maybe(x.isolation.map(|isolation| format!("{isolation:?}"))),
+                        time(x.started_at),
+                        age(x.started_at),
+                        optional_text(x.isolation.map(|isolation| format!("{isolation:?}"))),
                         b(x.has_writes),
                     ]
                 };
@@ -29,18 +29,18 @@ pub(super) fn tables() -> Vec<Definition> {
         async_table(
             "in_doubt",
             "site:t gid:t transaction_name:t prepared:z age_ms:l owner:t decision:t problem:t",
-            |AsyncSource { cluster, .. }| {
+            |AsyncRowContext { cluster, .. }| {
                 let row = |x: &atoll_ports::cluster::InDoubt| {
-                    let since = x.branch.as_ref().and_then(|branch| branch.since);
+                    let since = x.branch.as_ref().and_then(|branch| branch.prepared_at);
                     vec![
                         t(&x.site),
-                        maybe(x.branch.as_ref().map(|branch| branch.name.to_string())),
-                        maybe(x.transaction.clone()),
+                        optional_text(x.branch.as_ref().map(|branch| branch.name.to_string())),
+                        optional_text(x.transaction.clone()),
                         time(since),
                         age(since),
-                        maybe(x.owner.map(str::to_owned)),
-                        maybe(x.decision.map(str::to_owned)),
-                        maybe(x.problem.clone()),
+                        optional_text(x.owner.map(str::to_owned)),
+                        optional_text(x.decision.map(str::to_owned)),
+                        optional_text(x.problem.clone()),
                     ]
                 };
                 async move { cluster.views().in_doubt().await.iter().map(row).collect() }.boxed()
@@ -49,16 +49,18 @@ pub(super) fn tables() -> Vec<Definition> {
         async_table(
             "transactions_log",
             "transaction_name:t outcome:t participants:T created_at:z ended_at:z reason:t commit_timestamp:l",
-            |AsyncSource { cluster, .. }| {
+            |AsyncRowContext { cluster, .. }| {
                 let row = |x: atoll_ports::cluster::EndedTransaction| {
                     vec![
                         t(x.name),
                         t(if x.committed { "committed" } else { "rolled back" }),
                         texts(x.participants),
-                        time(Some(x.began.unwrap_or(x.ended))),
-                        time(Some(x.ended)),
-                        maybe(x.reason),
-                        x.timestamp.and_then(|at| i64::try_from(at.0).ok()).map_or(Value::Null, Value::Int8),
+                        time(Some(x.started_at.unwrap_or(x.ended_at))),
+                        time(Some(x.ended_at)),
+                        optional_text(x.reason),
+                        x.timestamp
+                            .and_then(|timestamp| i64::try_from(timestamp.0).ok())
+                            .map_or(Value::Null, Value::Int8),
                     ]
                 };
                 async move { cluster.views().transactions_log().await.into_iter().map(row).collect() }.boxed()

@@ -1,11 +1,11 @@
 //! The convenience views of `pg_catalog`: `pg_tables`, `pg_views`, `pg_indexes` and others.
 
-use super::relations::{has_triggers, size};
-use super::table::{Definition, b, o, t, table};
+use super::relations::{has_triggers, table_size};
+use super::table::{SystemTableDefinition, b, o, t, table};
 use crate::pg::functions::definitions as def;
 use atoll_model::{Row, Value};
 
-pub(super) fn tables() -> Vec<Definition> {
+pub(super) fn tables() -> Vec<SystemTableDefinition> {
     vec![
         table(
             "pg_tables",
@@ -110,7 +110,7 @@ pub(super) fn tables() -> Vec<Definition> {
                     .tables
                     .values()
                     .map(|x| {
-                        let (rows, _, modified) = size(s, x);
+                        let (rows, _, modified) = table_size(s, x);
                         let mut row = vec![o(x.id.0), t("public"), t(&x.name)];
                         row.extend(std::iter::repeat_n(Value::Null, 7));
                         row.extend([Value::Int8(rows), Value::Null, Value::Int8(modified)]);

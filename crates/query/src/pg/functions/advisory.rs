@@ -55,16 +55,16 @@ pub enum AdvisoryCall {
 
 /// The operation that a function performs, without its key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Kind {
+enum OperationKind {
     Lock { scope: AdvisoryScope, waits: bool },
     Unlock,
     UnlockAll,
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Advisory {
+struct AdvisoryLockFunction {
     name: &'static str,
-    kind: Kind,
+    kind: OperationKind,
     shared: bool,
     signature: Signature,
 }
@@ -87,47 +87,47 @@ pub(super) fn functions() -> impl Iterator<Item = ScalarUDF> {
     NAMES.into_iter().map(|name| {
         let scope = if name.contains("_xact_") { AdvisoryScope::Transaction } else { AdvisoryScope::Session };
         let (kind, arguments) = match name {
-            "pg_advisory_unlock_all" => (Kind::UnlockAll, vec![TypeSignature::Any(1)]),
+            "pg_advisory_unlock_all" => (OperationKind::UnlockAll, vec![TypeSignature::Any(1)]),
             name => {
                 let kind = if name.contains("_unlock") {
-                    Kind::Unlock
+                    OperationKind::Unlock
                 } else {
-                    Kind::Lock { scope, waits: !name.contains("_try_") }
+                    OperationKind::Lock { scope, waits: !name.contains("_try_") }
                 };
                 (kind, vec![TypeSignature::Any(2), TypeSignature::Any(3)])
             }
         };
         let signature = Signature::one_of(arguments, Volatility::Volatile);
-        let function = Advisory { name, kind, shared: name.ends_with("_shared"), signature };
+        let function = AdvisoryLockFunction { name, kind, shared: name.ends_with("_shared"), signature };
         AsyncScalarUDF::new(Arc::new(function)).into_scalar_udf()
     })
 }
 
-impl Advisory {
+impl AdvisoryLockFunction {
     /// Returns true if PostgreSQL's function returns `void`, which is represented as an empty string.
     fn is_void(&self) -> bool {
-        matches!(self.kind, Kind::UnlockAll | Kind::Lock { waits: true, .. })
+        matches!(self.kind, OperationKind::UnlockAll | OperationKind::Lock { waits: true, .. })
     }
 
     fn call(&self, args: &[Value]) -> atoll_model::Result<Option<AdvisoryCall>> {
         let as_i64 = |value: &Value| match value {
             Value::Text(text) => parse_i64(text),
-            value => value.as_i64().ok_or_else(|| self.undefined()),
+            value => value.as_i64().ok_or_else(|| self.undefined_function_error()),
         };
-        let as_i32 = |value: &Value| i32::try_from(as_i64(value)?).map_err(|_| self.undefined());
+        let as_i32 = |value: &Value| i32::try_from(as_i64(value)?).map_err(|_| self.undefined_function_error());
         let key = match args {
             [] => return Ok(Some(AdvisoryCall::UnlockAll)),
             args if args.iter().any(Value::is_null) => return Ok(None),
-            [one] => AdvisoryKey::One(as_i64(one)?),
+            [single_key] => AdvisoryKey::One(as_i64(single_key)?),
             [first, second, ..] => AdvisoryKey::Two(as_i32(first)?, as_i32(second)?),
         };
         Ok(Some(match self.kind {
-            Kind::Lock { scope, waits } => AdvisoryCall::Lock { key, shared: self.shared, scope, waits },
+            OperationKind::Lock { scope, waits } => AdvisoryCall::Lock { key, shared: self.shared, scope, waits },
             _ => AdvisoryCall::Unlock { key, shared: self.shared },
         }))
     }
 
-    fn undefined(&self) -> Error {
+    fn undefined_function_error(&self) -> Error {
         Error::new(
             ErrorKind::UndefinedFunction,
             format!("function {} does not exist for these argument types", self.name),
@@ -136,7 +136,7 @@ impl Advisory {
     }
 }
 
-impl ScalarUDFImpl for Advisory {
+impl ScalarUDFImpl for AdvisoryLockFunction {
     fn name(&self) -> &str {
         self.name
     }
@@ -155,24 +155,24 @@ impl ScalarUDFImpl for Advisory {
 }
 
 #[async_trait]
-impl AsyncScalarUDFImpl for Advisory {
+impl AsyncScalarUDFImpl for AdvisoryLockFunction {
     async fn invoke_async_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let external = |error: Error| DataFusionError::External(Box::new(error));
         let hooks = args.config_options.extensions.get::<SessionHooks>().and_then(|hooks| hooks.0.clone());
         let session = hooks.ok_or_else(|| {
             external(Error::new(ErrorKind::NotSupported, "advisory locks are not available in this context"))
         })?;
-        let given = args.args.iter().zip(&args.arg_fields).take(args.args.len().saturating_sub(1));
-        let columns: Vec<Vec<Value>> = given
+        let key_args = args.args.iter().zip(&args.arg_fields).take(args.args.len().saturating_sub(1));
+        let columns: Vec<Vec<Value>> = key_args
             .map(|(column, field)| {
-                let ty = SqlType::of_field(field).ok_or_else(|| external(self.undefined()))?;
+                let ty = SqlType::of_field(field).ok_or_else(|| external(self.undefined_function_error()))?;
                 values(&column.to_array(args.number_rows)?, &ty).map_err(external)
             })
             .collect::<Result<_>>()?;
         let mut results: Vec<Option<bool>> = Vec::with_capacity(args.number_rows);
         for row in 0..args.number_rows {
-            let given: Vec<Value> = columns.iter().map(|column| column[row].clone()).collect();
-            results.push(match self.call(&given).map_err(external)? {
+            let key_args: Vec<Value> = columns.iter().map(|column| column[row].clone()).collect();
+            results.push(match self.call(&key_args).map_err(external)? {
                 Some(call) => Some(session.advisory(call).await.map_err(external)?),
                 None => None,
             });

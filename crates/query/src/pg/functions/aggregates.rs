@@ -24,10 +24,10 @@ const ADDED_SCALE: i8 = 4;
 
 /// A wrapper that changes the argument coercion of a DataFusion aggregate.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Retyped {
+struct CoercingAggregate {
     inner: Arc<AggregateUDF>,
     signature: Signature,
-    average: bool,
+    is_average: bool,
     aliases: Vec<String>,
 }
 
@@ -38,28 +38,28 @@ const SUM: &str = "exact_sum";
 /// Returns `sum` and `avg`.
 pub(super) fn functions() -> Vec<AggregateUDF> {
     use datafusion::functions_aggregate::{average::avg_udaf, sum::sum_udaf};
-    vec![retyped(sum_udaf(), false), retyped(avg_udaf(), true)]
+    vec![coercing_aggregate(sum_udaf(), false), coercing_aggregate(avg_udaf(), true)]
 }
 
-fn retyped(inner: Arc<AggregateUDF>, average: bool) -> AggregateUDF {
-    let aliases = if average { vec![] } else { vec![inner.name().to_owned()] };
+fn coercing_aggregate(inner: Arc<AggregateUDF>, is_average: bool) -> AggregateUDF {
+    let aliases = if is_average { vec![] } else { vec![inner.name().to_owned()] };
     let signature = Signature::user_defined(Volatility::Immutable);
-    AggregateUDF::from(Retyped { inner, signature, average, aliases })
+    AggregateUDF::from(CoercingAggregate { inner, signature, is_average, aliases })
 }
 
 /// The `sum` function, for plans that are built programmatically.
 pub(crate) static SUM_FUNCTION: LazyLock<Arc<AggregateUDF>> =
-    LazyLock::new(|| Arc::new(retyped(datafusion::functions_aggregate::sum::sum_udaf(), false)));
+    LazyLock::new(|| Arc::new(coercing_aggregate(datafusion::functions_aggregate::sum::sum_udaf(), false)));
 
 /// Adapts an int8 accumulator to int4 input.
 #[derive(Debug)]
-struct Widened<A>(A);
+struct WideningAccumulator<A>(A);
 
 fn widen(values: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
     values.iter().map(|v| Ok(cast(v, &DataType::Int64)?)).collect()
 }
 
-impl Accumulator for Widened<Box<dyn Accumulator>> {
+impl Accumulator for WideningAccumulator<Box<dyn Accumulator>> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         self.0.update_batch(&widen(values)?)
     }
@@ -89,7 +89,7 @@ impl Accumulator for Widened<Box<dyn Accumulator>> {
     }
 }
 
-impl GroupsAccumulator for Widened<Box<dyn GroupsAccumulator>> {
+impl GroupsAccumulator for WideningAccumulator<Box<dyn GroupsAccumulator>> {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -121,25 +121,26 @@ impl GroupsAccumulator for Widened<Box<dyn GroupsAccumulator>> {
     }
 }
 
-impl Retyped {
+impl CoercingAggregate {
     fn widens(&self, args: &AccumulatorArgs) -> bool {
-        !self.average && args.expr_fields.first().is_some_and(|f| *f.data_type() == DataType::Int32)
+        !self.is_average && args.expr_fields.first().is_some_and(|f| *f.data_type() == DataType::Int32)
     }
 
-    fn undefined(&self, ty: &DataType) -> DataFusionError {
-        let shown = SqlType::of_arrow(ty).map_or_else(|| ty.to_string(), |t| t.to_string());
+    fn undefined_function_error(&self, ty: &DataType) -> DataFusionError {
+        let type_name = SqlType::of_arrow(ty).map_or_else(|| ty.to_string(), |t| t.to_string());
         DataFusionError::External(Box::new(
-            Error::new(ErrorKind::UndefinedFunction, format!("function {}({shown}) does not exist", self.inner.name()))
-                .hint(
-                    "No function matches the given name and argument types. You might need to add explicit type casts.",
-                ),
+            Error::new(
+                ErrorKind::UndefinedFunction,
+                format!("function {}({type_name}) does not exist", self.inner.name()),
+            )
+            .hint("No function matches the given name and argument types. You might need to add explicit type casts."),
         ))
     }
 }
 
-impl AggregateUDFImpl for Retyped {
+impl AggregateUDFImpl for CoercingAggregate {
     fn name(&self) -> &str {
-        if self.average { self.inner.name() } else { SUM }
+        if self.is_average { self.inner.name() } else { SUM }
     }
 
     fn aliases(&self) -> &[String] {
@@ -178,7 +179,7 @@ impl AggregateUDFImpl for Retyped {
             ))));
         };
         let min_scale = AVERAGE_SCALE - ADDED_SCALE;
-        Ok(vec![match (ty, self.average) {
+        Ok(vec![match (ty, self.is_average) {
             (DataType::Null, true) => DataType::Float64,
             (DataType::Null, false) => DataType::Int32,
             // Coercion runs more than once, so it must be idempotent. The accumulator widens int4 to int8.
@@ -190,13 +191,13 @@ impl AggregateUDFImpl for Retyped {
             (DataType::Decimal128(_, s), true) => DataType::Decimal128(38, min_scale.max(*s)),
             (DataType::Float16 | DataType::Float32 | DataType::Float64, _) => DataType::Float64,
             (DataType::Decimal128(..) | DataType::Decimal256(..), _) | (DataType::Interval(_), false) => ty.clone(),
-            _ => return Err(self.undefined(ty)),
+            _ => return Err(self.undefined_function_error(ty)),
         }])
     }
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
         match types {
-            [DataType::Int32] if !self.average => Ok(DataType::Int64),
+            [DataType::Int32] if !self.is_average => Ok(DataType::Int64),
             types => self.inner.return_type(types),
         }
     }
@@ -204,7 +205,7 @@ impl AggregateUDFImpl for Retyped {
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let widens = self.widens(&args);
         let inner = self.inner.accumulator(args)?;
-        Ok(if widens { Box::new(Widened(inner)) } else { inner })
+        Ok(if widens { Box::new(WideningAccumulator(inner)) } else { inner })
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -218,13 +219,13 @@ impl AggregateUDFImpl for Retyped {
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         let widens = self.widens(&args);
         let inner = self.inner.create_groups_accumulator(args)?;
-        Ok(if widens { Box::new(Widened(inner)) } else { inner })
+        Ok(if widens { Box::new(WideningAccumulator(inner)) } else { inner })
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let widens = self.widens(&args);
         let inner = self.inner.create_sliding_accumulator(args)?;
-        Ok(if widens { Box::new(Widened(inner)) } else { inner })
+        Ok(if widens { Box::new(WideningAccumulator(inner)) } else { inner })
     }
 
     fn order_sensitivity(&self) -> AggregateOrderSensitivity {

@@ -5,21 +5,21 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Value, text::parse_bytea};
 
 pub(super) fn functions() -> Vec<Scalar> {
     vec![
-        of_bytea("get_byte", 2, SqlType::Int4, |bytes, args| {
-            let at = checked_index(bytes.len(), &args[1])?;
-            Ok(Value::Int4(bytes[at].into()))
+        bytea_function("get_byte", 2, SqlType::Int4, |bytes, args| {
+            let index = checked_index(bytes.len(), &args[1])?;
+            Ok(Value::Int4(bytes[index].into()))
         }),
-        of_bytea("set_byte", 3, SqlType::Bytea, |mut bytes, args| {
-            let at = checked_index(bytes.len(), &args[1])?;
+        bytea_function("set_byte", 3, SqlType::Bytea, |mut bytes, args| {
+            let index = checked_index(bytes.len(), &args[1])?;
             // Truncate to a byte, as PostgreSQL does.
-            bytes[at] = integer(&args[2]) as u8;
+            bytes[index] = integer(&args[2]) as u8;
             Ok(Value::Bytea(bytes))
         }),
     ]
 }
 
 /// Defines a function whose first argument is a `bytea`, or a literal that is parsed as one.
-fn of_bytea(
+fn bytea_function(
     name: &'static str,
     arguments: usize,
     returns: SqlType,
@@ -38,10 +38,10 @@ fn of_bytea(
 }
 
 /// Validates an index into `count` bytes.
-fn checked_index(count: usize, at: &Value) -> Result<usize> {
-    let at = integer(at);
-    usize::try_from(at).ok().filter(|at| *at < count).ok_or_else(|| {
-        let message = format!("index {at} out of valid range, 0..{}", count as i64 - 1);
+fn checked_index(count: usize, index: &Value) -> Result<usize> {
+    let index = integer(index);
+    usize::try_from(index).ok().filter(|index| *index < count).ok_or_else(|| {
+        let message = format!("index {index} out of valid range, 0..{}", count as i64 - 1);
         Error::new(ErrorKind::ArraySubscript, message)
     })
 }

@@ -7,28 +7,31 @@ use super::scalar::{Scalar, format_value, integer, interval, text};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
 
 pub(super) fn functions() -> Vec<Scalar> {
-    let range = |what: &str, args: &[Value]| {
-        let shown: Vec<String> = args.iter().map(|a| integer(a).to_string()).collect();
-        Error::new(ErrorKind::DatetimeOverflow, format!("{what} field value out of range: {}", shown.join("-")))
+    let out_of_range = |type_name: &str, args: &[Value]| {
+        let field_values: Vec<String> = args.iter().map(|a| integer(a).to_string()).collect();
+        Error::new(
+            ErrorKind::DatetimeOverflow,
+            format!("{type_name} field value out of range: {}", field_values.join("-")),
+        )
     };
     vec![
         Scalar::new("make_date", 3..=3, SqlType::Date, move |_, args| {
             date_of(integer(&args[0]), integer(&args[1]), integer(&args[2]))
                 .and_then(|d| i32::try_from(d).ok())
                 .map(Value::Date)
-                .ok_or_else(|| range("date", args))
+                .ok_or_else(|| out_of_range("date", args))
         }),
         Scalar::new("make_time", 3..=3, SqlType::Time(None), |_, args| {
             time_of_day(&args[0], &args[1], &args[2]).map(Value::Time)
         }),
         Scalar::new("make_timestamp", 6..=6, SqlType::Timestamp(None), move |_, args| {
             let day = date_of(integer(&args[0]), integer(&args[1]), integer(&args[2]))
-                .ok_or_else(|| range("date", &args[..3]))?;
+                .ok_or_else(|| out_of_range("date", &args[..3]))?;
             Ok(Value::Timestamp(day * DAY + time_of_day(&args[3], &args[4], &args[5])?))
         }),
         Scalar::new("make_timestamptz", 6..=7, SqlType::TimestampTz(None), move |call, args| {
             let day = date_of(integer(&args[0]), integer(&args[1]), integer(&args[2]))
-                .ok_or_else(|| range("date", &args[..3]))?;
+                .ok_or_else(|| out_of_range("date", &args[..3]))?;
             let local = day * DAY + time_of_day(&args[3], &args[4], &args[5])?;
             Ok(Value::TimestampTz(match args.get(6) {
                 // Unlike in POSIX-style zone names, a positive offset here is east of UTC.
@@ -65,8 +68,8 @@ pub(super) fn functions() -> Vec<Scalar> {
         Scalar::new("to_char", 2..=2, SqlType::Text, |call, args| {
             let pattern = text(&args[1]);
             match (&call.types[0], &args[0]) {
-                (SqlType::Interval, span) => {
-                    super::format::write_interval(interval(span).unwrap_or_default(), pattern).map(Value::Text)
+                (SqlType::Interval, interval_arg) => {
+                    super::format::format_interval(interval(interval_arg).unwrap_or_default(), pattern).map(Value::Text)
                 }
                 (SqlType::TimestampTz(_), Value::TimestampTz(t)) => {
                     super::format::format_timestamp(*t, Some(call.zone()), pattern).map(Value::Text)
@@ -83,7 +86,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                     | SqlType::Float4
                     | SqlType::Float8,
                     _,
-                ) => super::format::write_number(&format_value(&call.types[0], &args[0], call.zone()), pattern)
+                ) => super::format::format_number(&format_value(&call.types[0], &args[0], call.zone()), pattern)
                     .map(Value::Text),
                 (other, _) => Err(Error::new(
                     ErrorKind::UndefinedFunction,

@@ -3,7 +3,7 @@
 //! Invariant: a `timestamptz` is stored as microseconds in UTC, and its fields are those of the session's local time. A
 //! `date` or `timestamp` is a local time. As in PostgreSQL, extraction reports the year before 1 as -1.
 
-use super::intervals::{length, shifted};
+use super::intervals::{add_interval, interval_length};
 use super::scalar::{Call, Scalar, integer, interval, interval_value, text};
 use atoll_model::text::{Interval, civil_from_days, days_from_civil};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
@@ -38,7 +38,7 @@ pub(super) fn iso_week(days: i64) -> (i64, i64) {
     ((thursday - days_from_civil(year, 1, 1)) / 7 + 1, year)
 }
 
-fn shown_year(year: i64) -> i64 {
+fn displayed_year(year: i64) -> i64 {
     if year > 0 { year } else { year - 1 }
 }
 
@@ -60,7 +60,13 @@ fn is_time_of_day_field(field: &str) -> bool {
 }
 
 /// Extracts a field, scaled by one million.
-fn part(field: &str, ty: &SqlType, value: &Value, zone: &Zone, lenient: bool) -> Result<i128> {
+fn extract_field(
+    field: &str,
+    ty: &SqlType,
+    value: &Value,
+    zone: &Zone,
+    allow_time_fields_of_date: bool,
+) -> Result<i128> {
     let whole = |n: i64| Ok(i128::from(n) * i128::from(SECOND));
     if let (SqlType::Interval, Some(v)) = (ty, interval(value)) {
         let (years, months) = (i64::from(v.months / 12), i64::from(v.months % 12));
@@ -84,7 +90,7 @@ fn part(field: &str, ty: &SqlType, value: &Value, zone: &Zone, lenient: bool) ->
             _ => Err(unknown_unit(field, ty)),
         };
     }
-    let shown = match value {
+    let local_value = match value {
         Value::TimestampTz(t) => {
             let utc_offset = zone.offset(*t);
             match field {
@@ -97,18 +103,18 @@ fn part(field: &str, ty: &SqlType, value: &Value, zone: &Zone, lenient: bool) ->
         }
         other => other.clone(),
     };
-    let Some((days, tod)) = split(ty, &shown) else {
+    let Some((days, tod)) = split(ty, &local_value) else {
         return Err(Error::new(
             ErrorKind::UndefinedFunction,
             format!("function extract({field} from {ty}) does not exist"),
         ));
     };
     let (is_date, is_time) = (*ty == SqlType::Date, matches!(ty, SqlType::Time(_)));
-    let clock = is_time_of_day_field(field);
-    if is_date && clock && !lenient {
+    let is_time_field = is_time_of_day_field(field);
+    if is_date && is_time_field && !allow_time_fields_of_date {
         return Err(unsupported_unit(field, ty));
     }
-    if is_time && !clock && field != "epoch" {
+    if is_time && !is_time_field && field != "epoch" {
         return Err(unsupported_unit(field, ty));
     }
     let (y, m, d) = civil_from_days(days);
@@ -122,12 +128,12 @@ fn part(field: &str, ty: &SqlType, value: &Value, zone: &Zone, lenient: bool) ->
         "day" | "days" => whole(i64::from(d)),
         "month" | "months" => whole(i64::from(m)),
         "quarter" => whole(i64::from((m - 1) / 3 + 1)),
-        "year" | "years" => whole(shown_year(y)),
+        "year" | "years" => whole(displayed_year(y)),
         "decade" | "decades" => whole(y.div_euclid(10)),
         "century" | "centuries" => whole(if y > 0 { (y + 99) / 100 } else { -((100 - y) / 100) }),
         "millennium" => whole(if y > 0 { (y + 999) / 1000 } else { -((1000 - y) / 1000) }),
         "week" => whole(iso_week(days).0),
-        "isoyear" => whole(shown_year(iso_week(days).1)),
+        "isoyear" => whole(displayed_year(iso_week(days).1)),
         "dow" => whole(weekday),
         "isodow" => whole(if weekday == 0 { 7 } else { weekday }),
         "doy" => whole(days - days_from_civil(y, 1, 1) + 1),
@@ -231,7 +237,7 @@ pub(super) fn date_of(year: i64, month: i64, day: i64) -> Option<i64> {
 }
 
 pub(super) fn functions() -> Vec<Scalar> {
-    let mut functions = parts();
+    let mut functions = extraction_functions();
     functions.extend(super::intervals::functions());
     functions.extend(super::constructors::functions());
     functions.push(series());
@@ -245,10 +251,10 @@ const MAX_SERIES: usize = 10_000_000;
 fn series() -> Scalar {
     let item = |types: &[SqlType]| -> Result<SqlType> {
         let undefined = || {
-            let shown: Vec<String> = types.iter().map(ToString::to_string).collect();
+            let type_names: Vec<String> = types.iter().map(ToString::to_string).collect();
             Error::new(
                 ErrorKind::UndefinedFunction,
-                format!("function generate_series({}) does not exist", shown.join(", ")),
+                format!("function generate_series({}) does not exist", type_names.join(", ")),
             )
         };
         Ok(match types {
@@ -274,8 +280,8 @@ fn series() -> Scalar {
         })
     };
     Scalar::new("atoll_series", 2..=3, SqlType::Array(Box::new(SqlType::Int8)), |call, args| {
-        let zero = || Error::new(ErrorKind::InvalidParameterValue, "step size cannot equal zero");
-        let long = || {
+        let zero_step_error = || Error::new(ErrorKind::InvalidParameterValue, "step size cannot equal zero");
+        let too_many_values = || {
             Error::new(ErrorKind::ProgramLimit, format!("generate_series cannot return more than {MAX_SERIES} values"))
         };
         let mut out = vec![];
@@ -294,30 +300,30 @@ fn series() -> Scalar {
                 Value::Text(end) => atoll_model::text::parse_timestamptz(end, zone)?,
                 end => utc_micros(&call.types[1], end, zone)?,
             };
-            let up = length(step);
-            if up == 0 {
-                return Err(zero());
+            let step_length = interval_length(step);
+            if step_length == 0 {
+                return Err(zero_step_error());
             }
-            while if up > 0 { t <= end } else { t >= end } {
+            while if step_length > 0 { t <= end } else { t >= end } {
                 if out.len() == MAX_SERIES {
-                    return Err(long());
+                    return Err(too_many_values());
                 }
                 out.push(if matches!(**item, SqlType::Timestamp(_)) {
                     Value::Timestamp(t)
                 } else {
                     Value::TimestampTz(t)
                 });
-                t = shifted(t, step, 1, zone)?;
+                t = add_interval(t, step, 1, zone)?;
             }
             return Ok(Value::Array(out));
         }
         let (mut n, end, step) = (integer(&args[0]), integer(&args[1]), args.get(2).map_or(1, integer));
         if step == 0 {
-            return Err(zero());
+            return Err(zero_step_error());
         }
         while if step > 0 { n <= end } else { n >= end } {
             if out.len() == MAX_SERIES {
-                return Err(long());
+                return Err(too_many_values());
             }
             out.push(match **item {
                 SqlType::Int4 => Value::Int4(i32::try_from(n).unwrap_or(i32::MAX)),
@@ -331,10 +337,11 @@ fn series() -> Scalar {
     .returning(move |types| Ok(SqlType::Array(Box::new(item(types)?))))
 }
 
-fn parts() -> Vec<Scalar> {
+fn extraction_functions() -> Vec<Scalar> {
     let extract = |name, scale: i8| {
         Scalar::new(name, 2..=2, SqlType::Numeric(Some((38, scale))), move |call, args| {
-            let millionths = part(&text(&args[0]).to_lowercase(), &call.types[1], &args[1], call.zone(), false)?;
+            let millionths =
+                extract_field(&text(&args[0]).to_lowercase(), &call.types[1], &args[1], call.zone(), false)?;
             let value = atoll_model::text::rescale(millionths, 6, scale)
                 .ok_or_else(|| Error::new(ErrorKind::NumericOutOfRange, "value out of range"))?;
             Ok(Value::Numeric(value, scale))
@@ -347,7 +354,8 @@ fn parts() -> Vec<Scalar> {
         extract("atoll_extract_20", 20),
         Scalar::new("date_part", 2..=2, SqlType::Float8, |call, args| {
             Ok(Value::Float8(
-                part(&text(&args[0]).to_lowercase(), &call.types[1], &args[1], call.zone(), true)? as f64 / 1e6,
+                extract_field(&text(&args[0]).to_lowercase(), &call.types[1], &args[1], call.zone(), true)? as f64
+                    / 1e6,
             ))
         }),
         Scalar::new("date_trunc", 2..=3, SqlType::Timestamp(None), |call, args| {

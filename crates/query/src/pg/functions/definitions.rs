@@ -28,8 +28,8 @@ pub fn index_oid(table: &Table, index: Option<&Index>) -> i64 {
 }
 
 /// Returns the OID of the constraint at the given position in [`constraints`].
-pub fn constraint_oid(table: &Table, at: usize) -> i64 {
-    0x8000_0000 + i64::from(table.id.0) * 1024 + at as i64
+pub fn constraint_oid(table: &Table, position: usize) -> i64 {
+    0x8000_0000 + i64::from(table.id.0) * 1024 + position as i64
 }
 
 /// Returns the OID of a column default.
@@ -40,7 +40,7 @@ pub fn default_oid(table: &Table, attnum: i16) -> i64 {
 /// Formats a column default like `pg_get_expr`, adding a cast to constants that need one.
 pub fn default_expression(sql: &str, ty: &SqlType) -> String {
     use datafusion::sql::sqlparser::ast::{Expr, UnaryOperator, Value as Literal};
-    let named = match ty {
+    let type_name = match ty {
         SqlType::Varchar(_) => "character varying".into(),
         SqlType::Char(_) => "bpchar".into(),
         SqlType::Numeric(_) => "numeric".into(),
@@ -48,11 +48,11 @@ pub fn default_expression(sql: &str, ty: &SqlType) -> String {
         ty => ty.without_second_digits().to_string(),
     };
     match crate::pg::parse::parse_expression(sql) {
-        Ok(Expr::Value(v)) if crate::pg::parse::faithful::as_text(&v.value).is_some() => format!("{v}::{named}"),
-        Ok(Expr::Value(v)) if matches!(v.value, Literal::Null) => format!("NULL::{named}"),
+        Ok(Expr::Value(v)) if crate::pg::parse::faithful::as_text(&v.value).is_some() => format!("{v}::{type_name}"),
+        Ok(Expr::Value(v)) if matches!(v.value, Literal::Null) => format!("NULL::{type_name}"),
         Ok(Expr::UnaryOp { op: UnaryOperator::Minus, expr }) if matches!(expr.as_ref(), Expr::Value(_)) => {
             let integer = expr.to_string().parse::<i32>().is_ok();
-            format!("'-{expr}'::{}", if integer { "integer".into() } else { named })
+            format!("'-{expr}'::{}", if integer { "integer".into() } else { type_name })
         }
         _ => sql.to_owned(),
     }
@@ -100,7 +100,7 @@ pub fn quote_ident(name: &str) -> String {
 }
 
 /// Returns the last part of a possibly qualified, possibly quoted name.
-pub fn last_name(text: &str) -> String {
+pub fn unqualified_name(text: &str) -> String {
     let mut part = String::new();
     let mut quoted = false;
     let mut chars = text.trim().chars().peekable();
@@ -119,7 +119,7 @@ pub fn last_name(text: &str) -> String {
     part
 }
 
-fn list(table: &Table, ids: &[ColumnId]) -> String {
+fn column_list(table: &Table, ids: &[ColumnId]) -> String {
     let names: Vec<String> =
         ids.iter().filter_map(|id| table.position(*id)).map(|p| quote_ident(&table.columns[p].name)).collect();
     names.join(", ")
@@ -140,12 +140,13 @@ pub fn constraint_definition(catalog: &Catalog, table: &Table, constraint: &Cons
     match constraint {
         Constraint::Check(_, expression) if pretty => format!("CHECK ({expression})"),
         Constraint::Check(_, expression) => format!("CHECK (({expression}))"),
-        Constraint::Primary(_) => format!("PRIMARY KEY ({})", list(table, &table.key)),
-        Constraint::Unique(index) => format!("UNIQUE ({})", list(table, &index.columns)),
+        Constraint::Primary(_) => format!("PRIMARY KEY ({})", column_list(table, &table.key)),
+        Constraint::Unique(index) => format!("UNIQUE ({})", column_list(table, &index.columns)),
         Constraint::Foreign(key) => {
-            let mut text = format!("FOREIGN KEY ({})", list(table, &key.columns));
+            let mut text = format!("FOREIGN KEY ({})", column_list(table, &key.columns));
             if let Some(parent) = catalog.tables.get(&key.parent) {
-                text += &format!(" REFERENCES {}({})", quote_ident(&parent.name), list(parent, &key.parent_columns));
+                text +=
+                    &format!(" REFERENCES {}({})", quote_ident(&parent.name), column_list(parent, &key.parent_columns));
             }
             for (event, action) in [("UPDATE", key.on_update), ("DELETE", key.on_delete)] {
                 match action {
@@ -167,8 +168,8 @@ pub fn constraint_definition(catalog: &Catalog, table: &Table, constraint: &Cons
 /// Implements `pg_get_indexdef`, for the primary key if `index` is `None`. `pretty` omits the schema.
 pub fn index_definition(table: &Table, index: Option<&Index>, pretty: bool) -> String {
     let (name, columns, unique) = match index {
-        Some(index) => (index.name.as_str(), list(table, &index.columns), index.unique),
-        None => (table.primary_key.as_deref().unwrap_or_default(), list(table, &table.key), true),
+        Some(index) => (index.name.as_str(), column_list(table, &index.columns), index.unique),
+        None => (table.primary_key.as_deref().unwrap_or_default(), column_list(table, &table.key), true),
     };
     let unique = if unique { "UNIQUE " } else { "" };
     let schema = if pretty { "" } else { "public." };
@@ -182,9 +183,9 @@ pub fn index_definition(table: &Table, index: Option<&Index>, pretty: bool) -> S
 /// Implements `pg_get_partkeydef`.
 pub fn partition_key(table: &Table) -> Option<String> {
     Some(match &table.fragmentation {
-        Fragmentation::List(c) => format!("LIST ({})", list(table, &[*c])),
-        Fragmentation::Range(cs) => format!("RANGE ({})", list(table, cs)),
-        Fragmentation::Hash(cs) => format!("HASH ({})", list(table, cs)),
+        Fragmentation::List(c) => format!("LIST ({})", column_list(table, &[*c])),
+        Fragmentation::Range(cs) => format!("RANGE ({})", column_list(table, cs)),
+        Fragmentation::Hash(cs) => format!("HASH ({})", column_list(table, cs)),
         Fragmentation::None | Fragmentation::Derived { .. } => return None,
     })
 }
@@ -193,18 +194,18 @@ pub fn partition_key(table: &Table) -> Option<String> {
 /// regardless of the declaration.
 pub fn replication(catalog: &Catalog, table: &Table) -> Replication {
     let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).peekable();
-    let is_stored_at_groups = sites.peek().is_some() && sites.all(|site| catalog.is_group(*site));
-    if is_stored_at_groups { Replication::Quorum } else { table.replication.clone() }
+    let is_stored_on_groups = sites.peek().is_some() && sites.all(|site| catalog.is_group(*site));
+    if is_stored_on_groups { Replication::Quorum } else { table.replication.clone() }
 }
 
 /// Formats a fragment's bounds as `FOR VALUES …`. With `hide_values`, each value is replaced by a placeholder.
 pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds, hide_values: bool) -> String {
     let types: Vec<SqlType> = table.fragmentation_positions().iter().map(|p| table.columns[*p].ty.clone()).collect();
-    let value = |v: &Value, at: usize| match v {
+    let value = |v: &Value, position: usize| match v {
         _ if hide_values => "<insufficient privilege>".to_string(),
         Value::Null => "NULL".to_string(),
         v => {
-            let ty = types.get(at).cloned().unwrap_or(SqlType::Text);
+            let ty = types.get(position).cloned().unwrap_or(SqlType::Text);
             let text = atoll_model::text::to_text(&ty, v);
             if v.as_i64().is_some() || matches!(v, Value::Numeric(..)) {
                 text
@@ -217,10 +218,10 @@ pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds, hide_va
         let parts: Vec<String> = bounds
             .iter()
             .enumerate()
-            .map(|(at, b)| match b {
+            .map(|(position, b)| match b {
                 RangeBound::Min => "MINVALUE".into(),
                 RangeBound::Max => "MAXVALUE".into(),
-                RangeBound::Value(v) => value(v, at),
+                RangeBound::Value(v) => value(v, position),
             })
             .collect();
         parts.join(", ")
@@ -237,24 +238,24 @@ pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds, hide_va
         }
         FragmentBounds::Derived(id) => {
             let parent = catalog.fragment_by_id(*id);
-            format!("as {}", parent.map_or("its parent", |(table, at)| table.fragments[at].name.as_str()))
+            format!("as {}", parent.map_or("its parent", |(table, position)| table.fragments[position].name.as_str()))
         }
         FragmentBounds::Default => "DEFAULT".into(),
         FragmentBounds::Bucket { key, buckets, bucket } => {
-            let parts: Vec<String> = key.iter().enumerate().map(|(at, v)| value(v, at)).collect();
+            let parts: Vec<String> = key.iter().enumerate().map(|(position, v)| value(v, position)).collect();
             format!("FOR KEY ({}) BUCKET {bucket} OF {buckets}", parts.join(", "))
         }
     }
 }
 
 /// Returns true if a table's fragments were declared explicitly.
-pub fn is_declared(catalog: &Catalog, table: &Table) -> bool {
+pub fn has_declared_fragments(catalog: &Catalog, table: &Table) -> bool {
     matches!(table.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_))
         || table.fragments.iter().any(|f| matches!(catalog.names.get(&f.name), Some(NamedObject::Fragment(_))))
 }
 
 /// Returns the name of the relation (table, view, sequence, fragment or index) with this OID.
-pub fn relation_of(catalog: &Catalog, oid: i64) -> Option<String> {
+pub fn relation_name_by_oid(catalog: &Catalog, oid: i64) -> Option<String> {
     if let Ok(id) = u32::try_from(oid) {
         let id = RelationId(id);
         if let Some(name) = catalog
@@ -270,12 +271,12 @@ pub fn relation_of(catalog: &Catalog, oid: i64) -> Option<String> {
             return Some(fragment.name.clone());
         }
     }
-    index_of(catalog, oid)
+    index_by_oid(catalog, oid)
         .map(|(table, index)| index.map_or(table.primary_key.clone().unwrap_or_default(), |i| i.name.clone()))
 }
 
 /// Looks up an index by OID. Returns its table, and the index or `None` for the primary key.
-pub fn index_of(catalog: &Catalog, oid: i64) -> Option<(&Table, Option<&Index>)> {
+pub fn index_by_oid(catalog: &Catalog, oid: i64) -> Option<(&Table, Option<&Index>)> {
     let rest = oid.checked_sub(0x4000_0000).filter(|r| (0..0x4000_0000).contains(r))?;
     let table = catalog.tables.get(&RelationId(u32::try_from(rest / 1024).ok()?))?;
     let number = rest % 1024;
@@ -287,12 +288,12 @@ pub fn index_of(catalog: &Catalog, oid: i64) -> Option<(&Table, Option<&Index>)>
 }
 
 /// Returns the OID of the relation called `name`.
-pub fn oid_of(catalog: &Catalog, name: &str) -> Option<i64> {
+pub fn relation_oid_by_name(catalog: &Catalog, name: &str) -> Option<i64> {
     Some(match catalog.names.get(name)? {
         NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id) => i64::from(id.0),
         NamedObject::Fragment(_) => {
-            let (table, at) = catalog.fragment(name)?;
-            i64::from(table.fragments[at].id.0)
+            let (table, position) = catalog.fragment(name)?;
+            i64::from(table.fragments[position].id.0)
         }
         NamedObject::Index(id) => {
             let table = catalog.tables.get(id)?;
@@ -333,7 +334,7 @@ pub fn format_type(oid: i64, typmod: i64) -> String {
         .into();
     };
     let digits = u8::try_from(typmod).ok();
-    let with = |ty: SqlType| match ty {
+    let with_typmod = |ty: SqlType| match ty {
         SqlType::Time(_) => SqlType::Time(digits),
         SqlType::Timestamp(_) => SqlType::Timestamp(digits),
         SqlType::TimestampTz(_) => SqlType::TimestampTz(digits),
@@ -346,8 +347,8 @@ pub fn format_type(oid: i64, typmod: i64) -> String {
         ty => ty,
     };
     match ty {
-        SqlType::Array(item) => SqlType::Array(Box::new(with(*item))).to_string(),
+        SqlType::Array(item) => SqlType::Array(Box::new(with_typmod(*item))).to_string(),
         SqlType::Char(_) if typmod <= 4 => "character".into(),
-        ty => with(ty).to_string(),
+        ty => with_typmod(ty).to_string(),
     }
 }

@@ -24,7 +24,7 @@ const MONTHS: [&str; 12] = [
 const DAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
 
 /// Date pattern keywords. A keyword comes before any keyword that is its prefix.
-const WORDS: [&str; 75] = [
+const DATE_KEYWORDS: [&str; 75] = [
     "Y,YYY", "YYYY", "yyyy", "YYY", "yyy", "YY", "yy", "IYYY", "iyyy", "IYY", "IY", "SSSSS", "SSSS", "HH24", "hh24",
     "HH12", "hh12", "HH", "hh", "MI", "mi", "MONTH", "Month", "month", "MON", "Mon", "mon", "MM", "mm", "MS", "ms",
     "US", "us", "FF1", "FF2", "FF3", "FF4", "FF5", "FF6", "SS", "ss", "DAY", "Day", "day", "DDD", "ddd", "DD", "dd",
@@ -33,13 +33,13 @@ const WORDS: [&str; 75] = [
 ];
 const LETTERS: [&str; 10] = ["Y", "y", "D", "d", "W", "w", "Q", "q", "J", "I"];
 
-enum Piece<'a> {
+enum PatternToken<'a> {
     Word { word: &'a str, fill: bool, suffix: Option<bool> },
     Text(String),
 }
 
 /// Tokenizes a pattern. The suffix `TH` or `th` requests an ordinal ending, and the prefix `FM` suppresses padding.
-fn pieces(pattern: &str) -> Result<Vec<Piece<'_>>> {
+fn tokenize_pattern(pattern: &str) -> Result<Vec<PatternToken<'_>>> {
     let mut out = vec![];
     let mut rest = pattern;
     while let Some(c) = rest.chars().next() {
@@ -47,17 +47,17 @@ fn pieces(pattern: &str) -> Result<Vec<Piece<'_>>> {
             let mut quoted = String::new();
             let mut chars = rest[1..].char_indices();
             let mut end = rest.len();
-            while let Some((at, c)) = chars.next() {
+            while let Some((position, c)) = chars.next() {
                 match c {
                     '\\' => quoted.extend(chars.next().map(|(_, c)| c)),
                     '"' => {
-                        end = at + 2;
+                        end = position + 2;
                         break;
                     }
                     c => quoted.push(c),
                 }
             }
-            out.push(Piece::Text(quoted));
+            out.push(PatternToken::Text(quoted));
             rest = &rest[end..];
             continue;
         }
@@ -68,7 +68,7 @@ fn pieces(pattern: &str) -> Result<Vec<Piece<'_>>> {
             }
             _ => (true, rest),
         };
-        match WORDS.iter().chain(&LETTERS).find(|w| tail.starts_with(**w)) {
+        match DATE_KEYWORDS.iter().chain(&LETTERS).find(|w| tail.starts_with(**w)) {
             Some(word) => {
                 let mut after = &tail[word.len()..];
                 let suffix = match after.get(..2) {
@@ -79,13 +79,13 @@ fn pieces(pattern: &str) -> Result<Vec<Piece<'_>>> {
                 if suffix.is_some() {
                     after = &after[2..];
                 }
-                out.push(Piece::Word { word, fill, suffix });
+                out.push(PatternToken::Word { word, fill, suffix });
                 rest = after;
             }
             None => {
                 let skip = if fill { c.len_utf8() } else { 2 };
                 if fill {
-                    out.push(Piece::Text(c.to_string()));
+                    out.push(PatternToken::Text(c.to_string()));
                 }
                 rest = &rest[skip..];
             }
@@ -154,7 +154,7 @@ pub fn format_timestamp(t: i64, zone: Option<&Zone>, pattern: &str) -> Result<St
 ///
 /// # Errors
 /// `NotSupported`.
-pub fn write_interval(v: Interval, pattern: &str) -> Result<String> {
+pub fn format_interval(v: Interval, pattern: &str) -> Result<String> {
     let (year, month) = (i64::from(v.months / 12), i64::from(v.months % 12));
     write(
         pattern,
@@ -186,13 +186,13 @@ fn write(pattern: &str, f: &Fields) -> Result<String> {
     let micros = f.tod % SECOND;
     let hour12 = if hour % 12 == 0 { 12 } else { hour % 12 };
     let mut out = String::new();
-    for piece in pieces(pattern)? {
+    for piece in tokenize_pattern(pattern)? {
         let (word, fill, suffix) = match piece {
-            Piece::Text(text) => {
+            PatternToken::Text(text) => {
                 out.push_str(&text);
                 continue;
             }
-            Piece::Word { word, fill, suffix } => (word, fill, suffix),
+            PatternToken::Word { word, fill, suffix } => (word, fill, suffix),
         };
         let number = |n: i64, width: usize| if fill { format!("{n:0width$}") } else { n.to_string() };
         let calendar = || {
@@ -292,12 +292,12 @@ pub fn parse_formatted_timestamp(input: &str, pattern: &str) -> Result<i64> {
     let mut rest = input;
     let (mut year, mut month, mut day, mut doy) = (None, None, None, None);
     let (mut hour, mut minute, mut second, mut micros) = (0, 0, 0, 0);
-    let (mut afternoon, mut twelve) = (None, false);
+    let (mut is_pm, mut is_12_hour_clock) = (None, false);
     let mut previous_text = true;
-    let all = pieces(pattern)?;
-    for (at, piece) in all.iter().enumerate() {
+    let all = tokenize_pattern(pattern)?;
+    for (position, piece) in all.iter().enumerate() {
         let word = match piece {
-            Piece::Text(text) => {
+            PatternToken::Text(text) => {
                 // A separator matches any separator, and spaces are allowed anywhere.
                 for c in text.chars() {
                     if let Some(next) = rest.chars().next()
@@ -309,20 +309,20 @@ pub fn parse_formatted_timestamp(input: &str, pattern: &str) -> Result<i64> {
                 previous_text = true;
                 continue;
             }
-            Piece::Word { word, .. } => *word,
+            PatternToken::Word { word, .. } => *word,
         };
         rest = rest
             .trim_start_matches(|c: char| c == ' ' || (previous_text && !c.is_alphanumeric() && c != '-' && c != '+'));
         previous_text = false;
-        let follows_text = all.get(at + 1).is_none_or(|p| matches!(p, Piece::Text(_)));
+        let follows_text = all.get(position + 1).is_none_or(|p| matches!(p, PatternToken::Text(_)));
         let before = rest.len();
         let mut number = |width: usize| -> Result<i64> {
             let limit = if follows_text && width == 4 { 9 } else { width };
             let len = rest.bytes().take(limit).take_while(u8::is_ascii_digit).count();
             let digits = &rest[..len];
             let n = digits.parse().map_err(|_| {
-                let shown: String = rest.chars().take(width).collect();
-                Error::new(ErrorKind::InvalidDatetime, format!("invalid value \"{shown}\" for \"{word}\""))
+                let input_prefix: String = rest.chars().take(width).collect();
+                Error::new(ErrorKind::InvalidDatetime, format!("invalid value \"{input_prefix}\" for \"{word}\""))
                     .detail("Value must be an integer.")
             })?;
             rest = &rest[len..];
@@ -348,7 +348,7 @@ pub fn parse_formatted_timestamp(input: &str, pattern: &str) -> Result<i64> {
             "HH24" => hour = number(2)?,
             "HH" | "HH12" => {
                 hour = number(2)?;
-                twelve = true;
+                is_12_hour_clock = true;
             }
             "MI" => minute = number(2)?,
             "SS" => second = number(2)?,
@@ -367,25 +367,25 @@ pub fn parse_formatted_timestamp(input: &str, pattern: &str) -> Result<i64> {
             "MONTH" | "MON" => {
                 let full = word.len() > 3;
                 let lower = rest.to_lowercase();
-                let found = MONTHS.iter().position(|m| {
+                let month_index = MONTHS.iter().position(|m| {
                     let m = m.to_lowercase();
                     lower.starts_with(if full { &m } else { &m[..3] })
                 });
-                let Some(found) = found else {
-                    let shown: String = rest.chars().take(word.len()).collect();
+                let Some(month_index) = month_index else {
+                    let input_prefix: String = rest.chars().take(word.len()).collect();
                     return Err(Error::new(
                         ErrorKind::InvalidDatetime,
-                        format!("invalid value \"{shown}\" for \"{word}\""),
+                        format!("invalid value \"{input_prefix}\" for \"{word}\""),
                     )
                     .detail("The given value did not match any of the allowed values for this field."));
                 };
-                rest = &rest[if full { MONTHS[found].len() } else { 3 }..];
-                month = i64::try_from(found + 1).ok();
+                rest = &rest[if full { MONTHS[month_index].len() } else { 3 }..];
+                month = i64::try_from(month_index + 1).ok();
             }
             "DAY" | "DY" => rest = rest.trim_start_matches(char::is_alphabetic),
             "AM" | "PM" | "A.M." | "P.M." => {
                 let lower = rest.to_lowercase().replace('.', "");
-                afternoon = Some(lower.starts_with("pm"));
+                is_pm = Some(lower.starts_with("pm"));
                 rest = rest.trim_start_matches(|c: char| c.is_alphabetic() || c == '.');
             }
             other => {
@@ -396,7 +396,7 @@ pub fn parse_formatted_timestamp(input: &str, pattern: &str) -> Result<i64> {
         }
     }
     let range = || Error::new(ErrorKind::DatetimeOverflow, format!("date/time field value out of range: \"{input}\""));
-    if twelve {
+    if is_12_hour_clock {
         if !(1..=12).contains(&hour) {
             return Err(Error::new(
                 ErrorKind::InvalidDatetime,
@@ -404,7 +404,7 @@ pub fn parse_formatted_timestamp(input: &str, pattern: &str) -> Result<i64> {
             )
             .hint("Use the 24-hour clock, or give an hour between 1 and 12."));
         }
-        hour = hour % 12 + if afternoon == Some(true) { 12 } else { 0 };
+        hour = hour % 12 + if is_pm == Some(true) { 12 } else { 0 };
     }
     if hour > 23 || minute > 59 || second > 59 {
         return Err(range());
@@ -429,7 +429,7 @@ pub fn parse_formatted_timestamp(input: &str, pattern: &str) -> Result<i64> {
 ///
 /// # Errors
 /// `NotSupported`.
-pub fn write_number(number: &str, pattern: &str) -> Result<String> {
+pub fn format_number(number: &str, pattern: &str) -> Result<String> {
     let upper = pattern.to_ascii_uppercase();
     let unsupported = || Error::unsupported(format!("number format \"{pattern}\" is not supported"));
     let (mut fill, mut rest) = (true, upper.as_str());
@@ -450,7 +450,8 @@ pub fn write_number(number: &str, pattern: &str) -> Result<String> {
     let point = tokens.iter().position(|t| matches!(*t, "." | "D"));
     let whole = tokens[..point.unwrap_or(tokens.len())].iter().filter(|t| is_digit(t)).count();
     let places = point.map_or(0, |p| tokens[p..].iter().filter(|t| is_digit(t)).count());
-    let plain: f64 = number.parse().map_err(|_| Error::unsupported(format!("to_char of {number} is not supported")))?;
+    let approximate_value: f64 =
+        number.parse().map_err(|_| Error::unsupported(format!("to_char of {number} is not supported")))?;
     let (unscaled, scale) = atoll_model::text::parse_numeric(number, None)?;
     let scaled = atoll_model::text::rescale(unscaled, scale, i8::try_from(places).unwrap_or(38))
         .ok_or_else(|| Error::new(ErrorKind::NumericOutOfRange, "value out of range"))?;
@@ -465,11 +466,11 @@ pub fn write_number(number: &str, pattern: &str) -> Result<String> {
         return Err(unsupported());
     }
     let shows_point = places > 0 || whole == 0 || overflow;
-    let negative = plain < 0.0 && (scaled != 0 || overflow);
+    let negative = approximate_value < 0.0 && (scaled != 0 || overflow);
     let signed = tokens.iter().any(|t| matches!(*t, "S" | "MI" | "PL" | "SG" | "PR"));
     let zero_at = tokens[..point.unwrap_or(tokens.len())].iter().filter(|t| is_digit(t)).position(|t| *t == "0");
     let mut out = String::new();
-    let (mut place, mut begun, mut decimal) = (0usize, false, 0usize);
+    let (mut place, mut has_digits, mut decimal) = (0usize, false, 0usize);
     let mut pending_sign = !signed;
     let mut after_point = false;
     let last_kept = frac.trim_end_matches('0').len();
@@ -507,7 +508,7 @@ pub fn write_number(number: &str, pattern: &str) -> Result<String> {
                             }
                             pending_sign = false;
                         }
-                        begun = true;
+                        has_digits = true;
                         out.push(c);
                     }
                     None if fill => out.push(' '),
@@ -535,7 +536,7 @@ pub fn write_number(number: &str, pattern: &str) -> Result<String> {
                 out.extend(shows_point.then_some('.'));
             }
             "," | "G" => {
-                if begun {
+                if has_digits {
                     out.push(',');
                 } else if fill {
                     out.push(' ');

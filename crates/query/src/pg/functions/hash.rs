@@ -47,10 +47,10 @@ fn hash(bytes: &[u8], seed: u64) -> (u32, u32) {
         }
         state = mix(state);
     }
-    for (at, byte) in chunks.remainder().iter().enumerate() {
+    for (offset, byte) in chunks.remainder().iter().enumerate() {
         // The lowest byte of the last word is reserved for the length.
-        let shift = if at < 8 { at % 4 } else { at % 4 + 1 } * 8;
-        state[at / 4] = state[at / 4].wrapping_add(u32::from(*byte) << shift);
+        let shift = if offset < 8 { offset % 4 } else { offset % 4 + 1 } * 8;
+        state[offset / 4] = state[offset / 4].wrapping_add(u32::from(*byte) << shift);
     }
     let [mut a, mut b, mut c] = state;
     c = (c ^ b).wrapping_sub(b.rotate_left(14));

@@ -13,19 +13,19 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
 const LENGTH: SqlType = SqlType::Numeric(Some((38, 0)));
 
 pub(super) fn functions() -> Vec<Scalar> {
-    let of = |name: &'static str, f: fn(Interval) -> Result<Interval>| {
-        Scalar::new(name, 1..=1, SqlType::Interval, move |_, args| f(span(&args[0])).map(interval_value))
+    let unary_function = |name: &'static str, f: fn(Interval) -> Result<Interval>| {
+        Scalar::new(name, 1..=1, SqlType::Interval, move |_, args| f(interval_or_zero(&args[0])).map(interval_value))
     };
     vec![
         Scalar::new("age", 2..=2, SqlType::Interval, |call, args| {
             let (a, b) = comparable_timestamps(call, args)?;
-            let shown =
+            let to_local =
                 |t: i64| if call.types.iter().any(zones::is_zone_dependent) { call.zone().to_local(t) } else { t };
-            Ok(interval_value(age(shown(a), shown(b))))
+            Ok(interval_value(age(to_local(a), to_local(b))))
         }),
-        of("justify_hours", justify_hours),
-        of("justify_days", justify_days),
-        of("justify_interval", |v| {
+        unary_function("justify_hours", justify_hours),
+        unary_function("justify_days", justify_days),
+        unary_function("justify_interval", |v| {
             let mut v = justify_days(justify_hours(v)?)?;
             if v.months > 0 && (v.days < 0 || v.days == 0 && v.micros < 0) {
                 v.days += 30;
@@ -47,11 +47,11 @@ pub(super) fn functions() -> Vec<Scalar> {
             _ => Err(Error::internal("expected two time values")),
         }),
         Scalar::new("atoll_time_add", 2..=2, SqlType::Time(None), |_, args| match &args[0] {
-            Value::Time(t) => Ok(Value::Time((t + span(&args[1]).micros % DAY).rem_euclid(DAY))),
+            Value::Time(t) => Ok(Value::Time((t + interval_or_zero(&args[1]).micros % DAY).rem_euclid(DAY))),
             _ => Err(Error::internal("expected a time value")),
         }),
         Scalar::new("atoll_time_sub", 2..=2, SqlType::Time(None), |_, args| match &args[0] {
-            Value::Time(t) => Ok(Value::Time((t - span(&args[1]).micros % DAY).rem_euclid(DAY))),
+            Value::Time(t) => Ok(Value::Time((t - interval_or_zero(&args[1]).micros % DAY).rem_euclid(DAY))),
             _ => Err(Error::internal("expected a time value")),
         }),
         Scalar::new("atoll_date_time", 2..=2, SqlType::Timestamp(None), |call, args| match &args[1] {
@@ -59,21 +59,25 @@ pub(super) fn functions() -> Vec<Scalar> {
             _ => Err(Error::internal("expected a time value")),
         }),
         Scalar::new("atoll_interval_mul", 2..=2, SqlType::Interval, |_, args| {
-            scale(span(&args[0]), float(&args[1])).map(interval_value)
+            scale(interval_or_zero(&args[0]), float(&args[1])).map(interval_value)
         }),
         Scalar::new("atoll_interval_div", 2..=2, SqlType::Interval, |_, args| {
             let by = float(&args[1]);
             if by == 0.0 {
                 return Err(Error::new(ErrorKind::DivisionByZero, "division by zero"));
             }
-            scale(span(&args[0]), 1.0 / by).map(interval_value)
+            scale(interval_or_zero(&args[0]), 1.0 / by).map(interval_value)
         }),
         Scalar::new("atoll_interval_add", 2..=2, SqlType::Interval, |_, args| combine(&args[0], &args[1], 1)),
         Scalar::new("atoll_interval_sub", 2..=2, SqlType::Interval, |_, args| combine(&args[0], &args[1], -1)),
-        Scalar::new("atoll_interval_length", 1..=1, LENGTH, |_, args| Ok(Value::Numeric(length(span(&args[0])), 0))),
+        Scalar::new("atoll_interval_length", 1..=1, LENGTH, |_, args| {
+            Ok(Value::Numeric(interval_length(interval_or_zero(&args[0])), 0))
+        }),
         // Intervals inside arrays are represented as text.
         Scalar::new("atoll_interval_lengths", 1..=1, SqlType::Array(Box::new(LENGTH)), |_, args| {
-            map_elements(&args[0], |span| parse_interval(text(span)).map(|span| Value::Numeric(length(span), 0)))
+            map_elements(&args[0], |span| {
+                parse_interval(text(span)).map(|span| Value::Numeric(interval_length(span), 0))
+            })
         }),
         Scalar::new("atoll_moment_add", 2..=2, SqlType::Timestamp(None), |call, args| shift(call, args, 1))
             .returning(shifted_type),
@@ -90,7 +94,7 @@ fn shifted_type(types: &[SqlType]) -> Result<SqlType> {
 }
 
 fn combine(a: &Value, b: &Value, sign: i32) -> Result<Value> {
-    let (a, b) = (span(a), span(b));
+    let (a, b) = (interval_or_zero(a), interval_or_zero(b));
     let months = b.months.checked_mul(sign).and_then(|m| a.months.checked_add(m)).ok_or_else(too_large)?;
     let days = b.days.checked_mul(sign).and_then(|d| a.days.checked_add(d)).ok_or_else(too_large)?;
     let micros = b.micros.checked_mul(i64::from(sign)).and_then(|t| a.micros.checked_add(t)).ok_or_else(too_large)?;
@@ -99,16 +103,16 @@ fn combine(a: &Value, b: &Value, sign: i32) -> Result<Value> {
 
 /// Adds an interval to a timestamp, or subtracts it if `sign` is negative.
 fn shift(call: &Call<'_>, args: &[Value], sign: i64) -> Result<Value> {
-    let (t, by) = (timestamp_micros(&call.types[0], &args[0])?, span(&args[1]));
+    let (t, by) = (timestamp_micros(&call.types[0], &args[0])?, interval_or_zero(&args[1]));
     Ok(match call.types[0] {
-        SqlType::TimestampTz(_) => Value::TimestampTz(shifted(t, by, sign, call.zone())?),
-        _ => Value::Timestamp(shifted(t, by, sign, &Zone::UTC)?),
+        SqlType::TimestampTz(_) => Value::TimestampTz(add_interval(t, by, sign, call.zone())?),
+        _ => Value::Timestamp(add_interval(t, by, sign, &Zone::UTC)?),
     })
 }
 
 /// Adds the months (clamping the day to the month's length) and then the days in local time, and then the time part.
-pub(super) fn shifted(mut t: i64, by: Interval, sign: i64, zone: &Zone) -> Result<i64> {
-    let out = || Error::new(ErrorKind::DatetimeOverflow, "timestamp out of range");
+pub(super) fn add_interval(mut t: i64, by: Interval, sign: i64, zone: &Zone) -> Result<i64> {
+    let out_of_range = || Error::new(ErrorKind::DatetimeOverflow, "timestamp out of range");
     let on_day = |days: i64, local: i64| days.checked_mul(DAY).and_then(|t| t.checked_add(local.rem_euclid(DAY)));
     if by.months != 0 {
         let local = zone.to_local(t);
@@ -117,24 +121,24 @@ pub(super) fn shifted(mut t: i64, by: Interval, sign: i64, zone: &Zone) -> Resul
         // The remainder is below 12, so the cast is lossless.
         let (y, m) = (months.div_euclid(12), months.rem_euclid(12) as u32 + 1);
         let day = days_from_civil(y, m, 1) + i64::from(d).min(days_in_month(y, m)) - 1;
-        t = zone.to_instant(on_day(day, local).ok_or_else(out)?);
+        t = zone.to_instant(on_day(day, local).ok_or_else(out_of_range)?);
     }
     if by.days != 0 {
         let local = zone.to_local(t);
-        t = zone.to_instant(on_day(local.div_euclid(DAY) + sign * i64::from(by.days), local).ok_or_else(out)?);
+        t = zone.to_instant(on_day(local.div_euclid(DAY) + sign * i64::from(by.days), local).ok_or_else(out_of_range)?);
     }
-    by.micros.checked_mul(sign).and_then(|micros| t.checked_add(micros)).ok_or_else(out)
+    by.micros.checked_mul(sign).and_then(|micros| t.checked_add(micros)).ok_or_else(out_of_range)
 }
 
 /// Implements `age(a, b)`: the calendar difference in years, months and days.
 fn age(a: i64, b: i64) -> Interval {
-    let (late, early, sign) = if a < b { (b, a, -1) } else { (a, b, 1) };
+    let (later, earlier, sign) = if a < b { (b, a, -1) } else { (a, b, 1) };
     let fields = |t: i64| {
         let (y, m, d) = civil_from_days(t.div_euclid(DAY));
         (y, m, i64::from(d), t.rem_euclid(DAY))
     };
-    let (y1, m1, d1, t1) = fields(late);
-    let (y0, m0, d0, t0) = fields(early);
+    let (y1, m1, d1, t1) = fields(later);
+    let (y0, m0, d0, t0) = fields(earlier);
     let (mut months, mut days, mut micros) = ((y1 - y0) * 12 + i64::from(m1) - i64::from(m0), d1 - d0, t1 - t0);
     if micros < 0 {
         micros += DAY;
@@ -212,10 +216,10 @@ fn scale(v: Interval, factor: f64) -> Result<Interval> {
 }
 
 /// Returns the length used to compare intervals, counting a month as 30 days and a day as 24 hours.
-pub(super) fn length(v: Interval) -> i128 {
+pub(super) fn interval_length(v: Interval) -> i128 {
     (i128::from(v.months) * 30 + i128::from(v.days)) * i128::from(DAY) + i128::from(v.micros)
 }
 
-fn span(value: &Value) -> Interval {
+fn interval_or_zero(value: &Value) -> Interval {
     interval(value).unwrap_or_default()
 }

@@ -33,14 +33,14 @@ pub(super) fn functions() -> Vec<Scalar> {
                 ));
             }
             let mut object_members = BTreeMap::new();
-            for (at, pair) in values.chunks(2).enumerate() {
-                if args[at * 2].is_null() {
+            for (pair_index, pair) in values.chunks(2).enumerate() {
+                if args[pair_index * 2].is_null() {
                     return Err(Error::new(
                         ErrorKind::InvalidParameterValue,
-                        format!("argument {}: key must not be null", at * 2 + 1),
+                        format!("argument {}: key must not be null", pair_index * 2 + 1),
                     ));
                 }
-                let key = format_value(&call.types[at * 2], &args[at * 2], call.zone());
+                let key = format_value(&call.types[pair_index * 2], &args[pair_index * 2], call.zone());
                 object_members.insert(JsonKey(key), pair[1].clone());
             }
             Ok(to_json_value(&Json::Object(object_members)))
@@ -69,14 +69,14 @@ pub(super) fn functions() -> Vec<Scalar> {
         }),
         Scalar::new("atoll_json_exists_any", 2..=2, SqlType::Bool, |_, args| {
             let json = Json::parse(text(&args[0]))?;
-            Ok(Value::Bool(steps(&args[1])?.iter().any(|k| has_key(&json, text(k)))))
+            Ok(Value::Bool(path_elements(&args[1])?.iter().any(|k| has_key(&json, text(k)))))
         }),
         Scalar::new("atoll_json_exists_all", 2..=2, SqlType::Bool, |_, args| {
             let json = Json::parse(text(&args[0]))?;
-            Ok(Value::Bool(steps(&args[1])?.iter().all(|k| has_key(&json, text(k)))))
+            Ok(Value::Bool(path_elements(&args[1])?.iter().all(|k| has_key(&json, text(k)))))
         }),
         Scalar::new("atoll_json_concat", 2..=2, SqlType::Jsonb, |_, args| {
-            let whole = match (Json::parse(text(&args[0]))?, Json::parse(text(&args[1]))?) {
+            let concatenated = match (Json::parse(text(&args[0]))?, Json::parse(text(&args[1]))?) {
                 (Json::Object(mut a), Json::Object(b)) => {
                     a.extend(b);
                     Json::Object(a)
@@ -98,7 +98,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 }
                 (a, b) => Json::Array(vec![a, b]),
             };
-            Ok(to_json_value(&whole))
+            Ok(to_json_value(&concatenated))
         }),
         Scalar::new("atoll_json_delete", 2..=2, SqlType::Jsonb, |_, args| {
             let mut json = Json::parse(text(&args[0]))?;
@@ -136,7 +136,7 @@ pub(super) fn functions() -> Vec<Scalar> {
             if !matches!(json, Json::Object(_) | Json::Array(_)) {
                 return Err(Error::new(ErrorKind::InvalidParameterValue, "cannot delete path in scalar"));
             }
-            delete(&mut json, &steps(&args[1])?, 1)?;
+            delete(&mut json, &path_elements(&args[1])?, 1)?;
             Ok(to_json_value(&json))
         }),
         Scalar::new("atoll_jsonb_keys", 1..=1, SqlType::Array(Box::new(SqlType::Bytea)), |_, args| {
@@ -173,7 +173,7 @@ pub(super) fn functions() -> Vec<Scalar> {
         Scalar::new("jsonb_set", 3..=4, SqlType::Jsonb, |_, args| {
             let mut json = Json::parse(text(&args[0]))?;
             let create = args.get(3) != Some(&Value::Bool(false));
-            set(&mut json, &steps(&args[1])?, Json::parse(text(&args[2]))?, create);
+            set(&mut json, &path_elements(&args[1])?, Json::parse(text(&args[2]))?, create);
             Ok(to_json_value(&json))
         }),
         extract_path("jsonb_extract_path", SqlType::Jsonb),
@@ -182,8 +182,8 @@ pub(super) fn functions() -> Vec<Scalar> {
         extract_path("json_extract_path_text", SqlType::Text),
         type_of("jsonb_typeof"),
         type_of("json_typeof"),
-        length("jsonb_array_length"),
-        length("json_array_length"),
+        array_length_function("jsonb_array_length"),
+        array_length_function("json_array_length"),
         build("jsonb_build_object", SqlType::Jsonb, true),
         build("json_build_object", SqlType::Json, true),
         build("jsonb_build_array", SqlType::Jsonb, false),
@@ -212,11 +212,11 @@ pub(super) fn functions() -> Vec<Scalar> {
 }
 
 /// Defines a function that joins JSON texts into one array, for `json_agg` and `jsonb_agg`.
-fn join_function(name: &'static str, ty: SqlType, between: &'static str) -> Scalar {
+fn join_function(name: &'static str, ty: SqlType, separator: &'static str) -> Scalar {
     Scalar::new(name, 1..=1, ty, |_, args| {
         let Value::Array(items) = &args[0] else { return Ok(Value::Null) };
         let items: Vec<&str> = items.iter().map(|v| if v.is_null() { "null" } else { text(v) }).collect();
-        Ok(Value::Text(format!("[{}]", items.join(between))))
+        Ok(Value::Text(format!("[{}]", items.join(separator))))
     })
 }
 
@@ -243,17 +243,17 @@ fn build_text(args: &[Value], call: &Call<'_>, object: bool) -> Result<Value> {
         return Err(Error::new(ErrorKind::InvalidParameterValue, "argument list must have even number of elements"));
     }
     let mut pairs = vec![];
-    for at in (0..args.len()).step_by(2) {
-        if args[at].is_null() {
+    for index in (0..args.len()).step_by(2) {
+        if args[index].is_null() {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,
-                format!("argument {}: key must not be null", at + 1),
+                format!("argument {}: key must not be null", index + 1),
             ));
         }
         pairs.push(format!(
             "{} : {}",
-            Json::Text(format_value(&call.types[at], &args[at], call.zone())),
-            parts[at + 1]
+            Json::Text(format_value(&call.types[index], &args[index], call.zone())),
+            parts[index + 1]
         ));
     }
     Ok(Value::Text(format!("{{{}}}", pairs.join(", "))))
@@ -315,7 +315,7 @@ fn extract_path(name: &'static str, ty: SqlType) -> Scalar {
 }
 
 /// Returns the elements of a path, given as a text array or its text form.
-fn steps(value: &Value) -> Result<Vec<Value>> {
+fn path_elements(value: &Value) -> Result<Vec<Value>> {
     match value {
         Value::Array(items) => Ok(items.clone()),
         other => atoll_model::text::parse_array(&SqlType::Text, text(other), &Zone::UTC),
@@ -338,7 +338,7 @@ fn type_of(name: &'static str) -> Scalar {
     })
 }
 
-fn length(name: &'static str) -> Scalar {
+fn array_length_function(name: &'static str) -> Scalar {
     Scalar::new(name, 1..=1, SqlType::Int4, |_, args| match Json::parse(text(&args[0]))? {
         Json::Array(items) => Ok(Value::Int4(i32::try_from(items.len()).unwrap_or(i32::MAX))),
         Json::Object(_) => Err(Error::new(ErrorKind::InvalidParameterValue, "cannot get array length of a non-array")),
@@ -371,22 +371,23 @@ pub(crate) fn element_to_text(part: &str) -> Result<Value> {
 }
 
 /// Maps the elements of a JSON array to an SQL array.
-fn elements(json: &str, show: &dyn Fn(&str) -> Result<Value>) -> Result<Value> {
-    let reject =
-        |what| Err(Error::new(ErrorKind::InvalidParameterValue, format!("cannot extract elements from {what}")));
+fn elements(json: &str, convert: &dyn Fn(&str) -> Result<Value>) -> Result<Value> {
+    let reject = |description| {
+        Err(Error::new(ErrorKind::InvalidParameterValue, format!("cannot extract elements from {description}")))
+    };
     match json_parts(json)? {
-        JsonParts::Items(items) => items.into_iter().map(show).collect::<Result<_>>().map(Value::Array),
+        JsonParts::Items(items) => items.into_iter().map(convert).collect::<Result<_>>().map(Value::Array),
         JsonParts::Members(_) => reject("an object"),
         JsonParts::Scalar => reject("a scalar"),
     }
 }
 
 /// Maps the members of a JSON object to an SQL array.
-fn members(json: &str, function: &str, show: &dyn Fn(&str, &str) -> Result<Value>) -> Result<Value> {
+fn members(json: &str, function: &str, convert: &dyn Fn(&str, &str) -> Result<Value>) -> Result<Value> {
     let reject = |message| Err(Error::new(ErrorKind::InvalidParameterValue, message));
     match json_parts(json)? {
         JsonParts::Members(members) => {
-            members.iter().map(|(key, value)| show(key, value)).collect::<Result<_>>().map(Value::Array)
+            members.iter().map(|(key, value)| convert(key, value)).collect::<Result<_>>().map(Value::Array)
         }
         JsonParts::Items(_) if function == "jsonb_object_keys" => reject(format!("cannot call {function} on an array")),
         _ if function == "jsonb_object_keys" => reject(format!("cannot call {function} on a scalar")),
@@ -396,7 +397,7 @@ fn members(json: &str, function: &str, show: &dyn Fn(&str, &str) -> Result<Value
 
 /// Deletes the value at `path`. The last argument is the position of the first element of `path` in the full path, for
 /// error messages.
-fn delete(json: &mut Json, path: &[Value], at: usize) -> Result<()> {
+fn delete(json: &mut Json, path: &[Value], path_position: usize) -> Result<()> {
     let [step, rest @ ..] = path else { return Ok(()) };
     match json {
         Json::Object(map) => {
@@ -404,18 +405,18 @@ fn delete(json: &mut Json, path: &[Value], at: usize) -> Result<()> {
             if rest.is_empty() {
                 map.remove(&key);
             } else if let Some(inner) = map.get_mut(&key) {
-                delete(inner, rest, at + 1)?;
+                delete(inner, rest, path_position + 1)?;
             }
         }
         Json::Array(items) => {
             let index: i64 = text(step).parse().map_err(|_| {
-                let message = format!("path element at position {at} is not an integer: \"{}\"", text(step));
+                let message = format!("path element at position {path_position} is not an integer: \"{}\"", text(step));
                 Error::new(ErrorKind::InvalidText, message)
             })?;
             let position = usize::try_from(if index < 0 { index + items.len() as i64 } else { index }).ok();
             match position.filter(|position| *position < items.len()) {
                 Some(position) if rest.is_empty() => drop(items.remove(position)),
-                Some(position) => delete(&mut items[position], rest, at + 1)?,
+                Some(position) => delete(&mut items[position], rest, path_position + 1)?,
                 None => {}
             }
         }
@@ -433,31 +434,35 @@ fn element_result(part: Option<&str>, as_text: bool) -> Result<Value> {
     }
 }
 
-fn member<'a>(members: Vec<(String, &'a str)>, wanted: &str) -> Option<&'a str> {
-    members.into_iter().rev().find(|(key, _)| key == wanted).map(|(_, value)| value)
+fn find_member<'a>(members: Vec<(String, &'a str)>, name_to_find: &str) -> Option<&'a str> {
+    members.into_iter().rev().find(|(key, _)| key == name_to_find).map(|(_, value)| value)
 }
 
-fn item(items: &[&'_ str], index: i64) -> Option<usize> {
+fn resolve_index(items: &[&'_ str], index: i64) -> Option<usize> {
     let index = if index < 0 { i64::try_from(items.len()).ok()? + index } else { index };
     usize::try_from(index).ok().filter(|index| *index < items.len())
 }
 
 fn get(args: &[Value], as_text: bool) -> Result<Value> {
-    let found = match (json_parts(text(&args[0]))?, &args[1]) {
-        (JsonParts::Members(members), Value::Text(key)) => member(members, key),
-        (JsonParts::Items(items), key) if key.as_i64().is_some() => item(&items, integer(key)).map(|at| items[at]),
+    let element = match (json_parts(text(&args[0]))?, &args[1]) {
+        (JsonParts::Members(members), Value::Text(key)) => find_member(members, key),
+        (JsonParts::Items(items), key) if key.as_i64().is_some() => {
+            resolve_index(&items, integer(key)).map(|index| items[index])
+        }
         _ => None,
     };
-    element_result(found, as_text)
+    element_result(element, as_text)
 }
 
 fn path(args: &[Value], as_text: bool) -> Result<Value> {
     let mut current = Some(text(&args[0]));
-    for step in &steps(&args[1])? {
+    for step in &path_elements(&args[1])? {
         let Some(json) = current else { break };
         current = match json_parts(json)? {
-            JsonParts::Members(members) => member(members, text(step)),
-            JsonParts::Items(items) => text(step).parse().ok().and_then(|n| item(&items, n)).map(|at| items[at]),
+            JsonParts::Members(members) => find_member(members, text(step)),
+            JsonParts::Items(items) => {
+                text(step).parse().ok().and_then(|n| resolve_index(&items, n)).map(|index| items[index])
+            }
             JsonParts::Scalar => None,
         };
     }
@@ -466,8 +471,8 @@ fn path(args: &[Value], as_text: bool) -> Result<Value> {
 
 /// Implements `jsonb` containment. Objects match by key and arrays as sets, and a top-level array also contains a bare
 /// scalar.
-fn contains(whole: &Json, part: &Json, top: bool) -> bool {
-    match (whole, part) {
+fn contains(container: &Json, part: &Json, top: bool) -> bool {
+    match (container, part) {
         (Json::Object(a), Json::Object(b)) => b.iter().all(|(k, v)| a.get(k).is_some_and(|w| contains(w, v, false))),
         (Json::Array(a), Json::Array(b)) => b.iter().all(|v| a.iter().any(|w| contains(w, v, false))),
         (Json::Array(a), scalar) if top && !matches!(scalar, Json::Object(_)) => a.contains(scalar),

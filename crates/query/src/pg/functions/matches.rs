@@ -22,7 +22,7 @@ pub(super) struct Pattern {
     regex: Regex,
     /// `None` if the pattern has no alternation and at most one quantifier, in which case the `regex` crate finds the
     /// same match as PostgreSQL.
-    ends: Option<EndFinder>,
+    end_finder: Option<EndFinder>,
 }
 
 /// Finds the end of a match.
@@ -52,8 +52,8 @@ impl<'t> RegexMatch<'t> {
     }
 
     /// Returns one group.
-    pub(super) fn group(&self, at: usize) -> Option<&'t str> {
-        self.groups().nth(at).flatten()
+    pub(super) fn group(&self, index: usize) -> Option<&'t str> {
+        self.groups().nth(index).flatten()
     }
 }
 
@@ -65,8 +65,8 @@ impl Pattern {
     pub(super) fn new(pattern: &str) -> Result<Pattern, String> {
         let regex = Regex::new(pattern).map_err(|e| e.to_string())?;
         let shape = Shape::of(pattern);
-        if !shape.has_branches && shape.quantifiers <= 1 {
-            return Ok(Pattern { regex, ends: None });
+        if !shape.has_alternation && shape.quantifiers <= 1 {
+            return Ok(Pattern { regex, end_finder: None });
         }
         let machine = pikevm::PikeVM::builder()
             .configure(pikevm::PikeVM::config().match_kind(MatchKind::All))
@@ -79,7 +79,7 @@ impl Pattern {
             return Err("pattern has too many states and groups".to_owned());
         }
         let scratch = RefCell::new((machine.create_cache(), machine.create_captures()));
-        Ok(Pattern { regex, ends: Some(EndFinder { machine, scratch, shortest: shape.greedy == Some(false) }) })
+        Ok(Pattern { regex, end_finder: Some(EndFinder { machine, scratch, shortest: shape.greedy == Some(false) }) })
     }
 
     pub(super) fn is_match(&self, text: &str) -> bool {
@@ -88,22 +88,22 @@ impl Pattern {
 
     /// Returns the matches in `text`, starting at byte offset `from`.
     pub(super) fn matches<'t>(&self, text: &'t str, from: usize) -> impl Iterator<Item = RegexMatch<'t>> {
-        let mut at = from;
+        let mut offset = from;
         std::iter::from_fn(move || {
-            let start = if at <= text.len() { self.regex.find_at(text, at)?.start() } else { return None };
-            let found = RegexMatch { text, groups: self.groups(text, start)? };
-            let range = found.range();
-            at = range.end;
+            let start = if offset <= text.len() { self.regex.find_at(text, offset)?.start() } else { return None };
+            let regex_match = RegexMatch { text, groups: self.groups(text, start)? };
+            let range = regex_match.range();
+            offset = range.end;
             if range.is_empty() {
-                at += text[at..].chars().next().map_or(1, char::len_utf8);
+                offset += text[offset..].chars().next().map_or(1, char::len_utf8);
             }
-            Some(found)
+            Some(regex_match)
         })
     }
 
     /// Returns the groups of the match that starts at `start`.
     fn groups(&self, text: &str, start: usize) -> Option<Vec<Option<Range<usize>>>> {
-        let Some(ends) = &self.ends else {
+        let Some(ends) = &self.end_finder else {
             let captures = self.regex.captures_at(text, start)?;
             return Some(captures.iter().map(|group| group.map(|group| group.range())).collect());
         };
@@ -117,7 +117,7 @@ impl Pattern {
 /// The properties of a pattern that determine the length of a match.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Shape {
-    has_branches: bool,
+    has_alternation: bool,
     quantifiers: usize,
     /// Whether the pattern as a whole is greedy. `None` if it has no preference.
     greedy: Option<bool>,
@@ -132,13 +132,13 @@ impl Shape {
 
     /// Parses up to the next closing parenthesis, and returns the greediness of that part.
     fn read(&mut self, chars: &mut Peekable<Chars<'_>>) -> Option<bool> {
-        let (mut first, mut branches) = (None, false);
+        let (mut first, mut has_top_level_alternation) = (None, false);
         while let Some(c) = chars.next() {
             let mut atom = None;
             match c {
                 ')' => break,
                 '|' => {
-                    (self.has_branches, branches) = (true, true);
+                    (self.has_alternation, has_top_level_alternation) = (true, true);
                     continue;
                 }
                 '\\' => {
@@ -148,7 +148,7 @@ impl Shape {
                         chars.find(|c| *c == '}');
                     }
                 }
-                '[' => bracket(chars),
+                '[' => skip_bracket_expression(chars),
                 '(' => {
                     if chars.next_if_eq(&'?').is_some() {
                         let end = chars.find(|c| matches!(c, ':' | ')'));
@@ -160,29 +160,29 @@ impl Shape {
                 }
                 _ => {}
             }
-            if let Some(own) = self.quantifier(chars) {
-                atom = own.or(atom);
+            if let Some(quantifier_greediness) = self.quantifier(chars) {
+                atom = quantifier_greediness.or(atom);
             }
             first = first.or(atom);
         }
-        if branches { Some(true) } else { first }
+        if has_top_level_alternation { Some(true) } else { first }
     }
 
     /// Parses a quantifier and returns its greediness. Returns `None` if there is no quantifier, and `Some(None)` for a
     /// fixed count.
     fn quantifier(&mut self, chars: &mut Peekable<Chars<'_>>) -> Option<Option<bool>> {
-        let leaves_choice = match chars.next_if(|c| matches!(c, '*' | '+' | '?' | '{'))? {
+        let is_variable_count = match chars.next_if(|c| matches!(c, '*' | '+' | '?' | '{'))? {
             '{' => chars.by_ref().take_while(|c| *c != '}').filter(|c| *c == ',').count() > 0,
             _ => true,
         };
         let greedy = chars.next_if_eq(&'?').is_none();
-        self.quantifiers += usize::from(leaves_choice);
-        Some(leaves_choice.then_some(greedy))
+        self.quantifiers += usize::from(is_variable_count);
+        Some(is_variable_count.then_some(greedy))
     }
 }
 
 /// Skips a bracket expression, which may contain nested brackets.
-fn bracket(chars: &mut Peekable<Chars<'_>>) {
+fn skip_bracket_expression(chars: &mut Peekable<Chars<'_>>) {
     let (mut depth, mut first) = (1, true);
     chars.next_if_eq(&'^');
     while let Some(c) = chars.next() {
@@ -205,9 +205,9 @@ fn bracket(chars: &mut Peekable<Chars<'_>>) {
 mod tests {
     use super::*;
 
-    fn all(pattern: &str, text: &str) -> Vec<String> {
+    fn all_matches(pattern: &str, text: &str) -> Vec<String> {
         let pattern = Pattern::new(pattern).expect("the pattern is valid");
-        pattern.matches(text, 0).filter_map(|found| found.group(0)).map(str::to_owned).collect()
+        pattern.matches(text, 0).filter_map(|regex_match| regex_match.group(0)).map(str::to_owned).collect()
     }
 
     #[test]
@@ -224,22 +224,22 @@ mod tests {
             ("x*", "axxb", vec!["", "xx", "", ""]),
             ("[]|]*b+", "]|bb", vec!["]|bb"]),
         ] {
-            assert_eq!(all(pattern, text), expected, "{pattern}");
+            assert_eq!(all_matches(pattern, text), expected, "{pattern}");
         }
         let pattern = Pattern::new("(\\w+)://(.*?)/").expect("the pattern is valid");
-        let found = pattern.matches("http://a/b/", 0).next().expect("the text matches");
-        assert_eq!((found.group(0), found.group(2)), (Some("http://a/b/"), Some("a/b")));
+        let regex_match = pattern.matches("http://a/b/", 0).next().expect("the text matches");
+        assert_eq!((regex_match.group(0), regex_match.group(2)), (Some("http://a/b/"), Some("a/b")));
         let two = Pattern::new("aa").expect("the pattern is valid");
-        assert_eq!(two.matches("aaaa", 1).map(|found| found.range().start).collect::<Vec<_>>(), [1]);
+        assert_eq!(two.matches("aaaa", 1).map(|regex_match| regex_match.range().start).collect::<Vec<_>>(), [1]);
         // The text around a match affects which groups participate.
         let either = Pattern::new("(a$)|(a)").expect("the pattern is valid");
-        let found = either.matches("ac", 0).next().expect("the text matches");
-        assert_eq!(found.groups().collect::<Vec<_>>(), [Some("a"), None, Some("a")]);
+        let regex_match = either.matches("ac", 0).next().expect("the text matches");
+        assert_eq!(regex_match.groups().collect::<Vec<_>>(), [Some("a"), None, Some("a")]);
     }
 
     #[test]
     fn parses_pattern_shape() {
-        let shape = |has_branches, quantifiers, greedy| Shape { has_branches, quantifiers, greedy };
+        let shape = |has_alternation, quantifiers, greedy| Shape { has_alternation, quantifiers, greedy };
         for (pattern, expected) in [
             ("abc", shape(false, 0, None)),
             ("a{2}b+?", shape(false, 1, Some(false))),

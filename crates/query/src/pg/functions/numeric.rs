@@ -25,7 +25,7 @@ pub(super) fn out_of_range() -> Error {
         .detail("Computed numeric values have at most 38 digits, of which up to 20 follow the decimal point.")
 }
 
-pub(super) fn by_zero() -> Error {
+pub(super) fn division_by_zero() -> Error {
     Error::new(ErrorKind::DivisionByZero, "division by zero")
 }
 
@@ -37,7 +37,7 @@ fn decimal(value: &Value) -> (i128, i8) {
     }
 }
 
-fn ten(power: u32) -> Option<i256> {
+fn power_of_ten(power: u32) -> Option<i256> {
     i256::from_i128(10).checked_pow(power)
 }
 
@@ -45,7 +45,7 @@ fn ten(power: u32) -> Option<i256> {
 fn divide(a: &Value, b: &Value, scale: i8) -> Result<i128> {
     let ((a, sa), (b, sb)) = (decimal(a), decimal(b));
     if b == 0 {
-        return Err(by_zero());
+        return Err(division_by_zero());
     }
     ratio(i256::from_i128(a), i256::from_i128(b), i32::from(scale) - i32::from(sa) + i32::from(sb))
 }
@@ -59,7 +59,7 @@ fn multiply(a: &Value, b: &Value, scale: i8) -> Result<i128> {
 
 /// Computes `n * 10^shift / d`, rounded half away from zero.
 fn ratio(mut n: i256, mut d: i256, shift: i32) -> Result<i128> {
-    let by = ten(shift.unsigned_abs()).ok_or_else(out_of_range)?;
+    let by = power_of_ten(shift.unsigned_abs()).ok_or_else(out_of_range)?;
     if shift >= 0 {
         n = n.checked_mul(by).ok_or_else(out_of_range)?;
     } else {
@@ -76,7 +76,7 @@ fn ratio(mut n: i256, mut d: i256, shift: i32) -> Result<i128> {
     if q == i256::ZERO && n != i256::ZERO {
         return Err(underflow(QUOTIENT_SCALE));
     }
-    fit(q.to_i128())
+    check_precision(q.to_i128())
 }
 
 /// Returns a larger scale for the quotient of two literals, if [`QUOTIENT_SCALE`] would keep fewer than ten significant
@@ -104,7 +104,7 @@ fn underflow(scale: i8) -> Error {
         .hint("Use double precision.")
 }
 
-fn fit(value: Option<i128>) -> Result<i128> {
+fn check_precision(value: Option<i128>) -> Result<i128> {
     value.filter(|v| atoll_model::text::fits_precision(*v, 38)).ok_or_else(out_of_range)
 }
 
@@ -113,33 +113,33 @@ pub(crate) fn from_float(value: f64, scale: i8) -> Result<i128> {
     if !value.is_finite() {
         return Err(Error::unsupported(format!("cannot convert {value} to numeric")));
     }
-    let (unscaled, own_scale) = atoll_model::text::parse_numeric_exact(&format!("{value:.14e}"))?;
-    fit(rescale(unscaled, own_scale, scale))
+    let (unscaled, input_scale) = atoll_model::text::parse_numeric_exact(&format!("{value:.14e}"))?;
+    check_precision(rescale(unscaled, input_scale, scale))
 }
 
 #[derive(Clone, Copy)]
 enum Rounding {
-    Half,
-    Zero,
+    Nearest,
+    TowardZero,
 }
 
 fn round_to(value: &Value, places: i64, result: i8, rounding: Rounding) -> Result<Value> {
     let (v, s) = decimal(value);
-    let drop = i64::from(s) - places;
-    let rounded = if drop <= 0 {
+    let dropped_digits = i64::from(s) - places;
+    let rounded = if dropped_digits <= 0 {
         rescale(v, s, result)
-    } else if drop > 38 {
+    } else if dropped_digits > 38 {
         Some(0)
     } else {
-        let unit = 10i128.checked_pow(u32::try_from(drop).unwrap_or(38)).unwrap_or(i128::MAX);
+        let unit = 10i128.checked_pow(u32::try_from(dropped_digits).unwrap_or(38)).unwrap_or(i128::MAX);
         let (q, r) = (v / unit, v % unit);
         let q = match rounding {
-            Rounding::Half if r.unsigned_abs() >= unit.unsigned_abs() - r.unsigned_abs() => q + v.signum(),
+            Rounding::Nearest if r.unsigned_abs() >= unit.unsigned_abs() - r.unsigned_abs() => q + v.signum(),
             _ => q,
         };
         q.checked_mul(unit).and_then(|v| rescale(v, s, result))
     };
-    fit(rounded).map(|v| Value::Numeric(v, result))
+    check_precision(rounded).map(|v| Value::Numeric(v, result))
 }
 
 fn scale_of(ty: &SqlType) -> i8 {
@@ -172,15 +172,15 @@ fn check_number(name: &str, types: &[SqlType]) -> Result<()> {
     if types.iter().all(number) {
         return Ok(());
     }
-    let shown: Vec<String> = types.iter().map(ToString::to_string).collect();
-    Err(Error::new(ErrorKind::UndefinedFunction, format!("function {name}({}) does not exist", shown.join(", ")))
+    let type_names: Vec<String> = types.iter().map(ToString::to_string).collect();
+    Err(Error::new(ErrorKind::UndefinedFunction, format!("function {name}({}) does not exist", type_names.join(", ")))
         .hint("No function matches the given name and argument types. You might need to add explicit type casts."))
 }
 
 fn rounding(name: &'static str, kind: Rounding) -> Scalar {
     let float_of = move |x: f64| match kind {
-        Rounding::Half => x.round_ties_even(),
-        Rounding::Zero => x.trunc(),
+        Rounding::Nearest => x.round_ties_even(),
+        Rounding::TowardZero => x.trunc(),
     };
     Scalar::new(name, 1..=2, SqlType::Float8, move |call, args| {
         if args.len() == 1 && !matches!(call.types[0], SqlType::Numeric(_)) {
@@ -210,29 +210,29 @@ fn rounding(name: &'static str, kind: Rounding) -> Scalar {
                 _ => SqlType::Float8,
             });
         }
-        let own_scale = scale_of(&types[0]);
+        let input_scale = scale_of(&types[0]);
         let scale = match literals.get(1) {
-            Some(Some(ScalarValue::Int64(Some(n)))) => i8::try_from((*n).clamp(0, 30)).unwrap_or(own_scale),
-            Some(Some(ScalarValue::Int32(Some(n)))) => i8::try_from((*n).clamp(0, 30)).unwrap_or(own_scale),
-            _ => own_scale,
+            Some(Some(ScalarValue::Int64(Some(n)))) => i8::try_from((*n).clamp(0, 30)).unwrap_or(input_scale),
+            Some(Some(ScalarValue::Int32(Some(n)))) => i8::try_from((*n).clamp(0, 30)).unwrap_or(input_scale),
+            _ => input_scale,
         };
         Ok(SqlType::Numeric(Some((38, scale))))
     })
 }
 
 /// Defines a function with a floating-point implementation and a `numeric` one.
-fn real(
+fn math_function(
     name: &'static str,
     arity: std::ops::RangeInclusive<usize>,
     f: impl Fn(&[f64]) -> Result<f64> + Send + Sync + 'static,
-    of_numerics: impl Fn(&[Fixed]) -> Result<Fixed> + Copy + Send + Sync + 'static,
+    numeric_impl: impl Fn(&[Fixed]) -> Result<Fixed> + Copy + Send + Sync + 'static,
 ) -> Scalar {
-    let of_constants = of_numerics;
+    let constant_impl = numeric_impl;
     Scalar::new(name, arity, SqlType::Float8, move |call, args| {
         if let SqlType::Numeric(_) = call.result {
             let inputs = args.iter().map(decimal).map(|(v, s)| Fixed::new(v, s)).collect::<Result<Vec<_>>>()?;
-            let (result, scale) = (of_numerics(&inputs)?, scale_of(call.result));
-            let rounded = fit(Some(result.round(scale)?))?;
+            let (result, scale) = (numeric_impl(&inputs)?, scale_of(call.result));
+            let rounded = check_precision(Some(result.round(scale)?))?;
             if rounded == 0 && !result.is_zero() && !is_integer_power(name, &inputs) {
                 return Err(underflow(scale));
             }
@@ -250,7 +250,7 @@ fn real(
         let constants: Option<Vec<Fixed>> = literals.iter().map(|literal| constant((*literal)?)).collect();
         let result = constants
             .filter(|constants| constants.len() == types.len())
-            .and_then(|x| of_constants(&x).ok().map(|result| (x, result)));
+            .and_then(|x| constant_impl(&x).ok().map(|result| (x, result)));
         let scale = result.map_or(POWER_SCALE, |(inputs, result)| match is_integer_power(name, &inputs) {
             true => POWER_SCALE,
             false => result.scale_of_digits(POWER_SCALE),
@@ -318,7 +318,7 @@ pub(super) fn functions() -> Vec<Scalar> {
         Scalar::new("div", 2..=2, SqlType::Numeric(Some((38, 0))), |_, args| {
             let ((a, sa), (b, sb)) = (decimal(&args[0]), decimal(&args[1]));
             if b == 0 {
-                return Err(by_zero());
+                return Err(division_by_zero());
             }
             let scale = sa.max(sb);
             match (rescale(a, sa, scale), rescale(b, sb, scale)) {
@@ -330,8 +330,8 @@ pub(super) fn functions() -> Vec<Scalar> {
             check_number("div", types)?;
             Ok(SqlType::Numeric(Some((38, 0))))
         }),
-        rounding("round", Rounding::Half),
-        rounding("trunc", Rounding::Zero),
+        rounding("round", Rounding::Nearest),
+        rounding("trunc", Rounding::TowardZero),
         integer_rounding("ceil", f64::ceil, 1),
         integer_rounding("floor", f64::floor, 0),
         Scalar::new("sign", 1..=1, SqlType::Float8, |_, args| match &args[0] {
@@ -345,7 +345,7 @@ pub(super) fn functions() -> Vec<Scalar> {
             check_number("sign", types)?;
             float_or_numeric(0)(types)
         }),
-        real(
+        math_function(
             "sqrt",
             1..=1,
             |x| {
@@ -356,10 +356,15 @@ pub(super) fn functions() -> Vec<Scalar> {
             },
             |x| powers::sqrt(&x[0]),
         ),
-        real("exp", 1..=1, |x| Ok(x[0].exp()), |x| powers::exp(&x[0])),
-        real("ln", 1..=1, |x| logarithm(x[0]).map(f64::ln), |x| powers::ln(&x[0])),
-        real("log10", 1..=1, |x| logarithm(x[0]).map(f64::log10), |x| powers::log(&Fixed::from_integer(10), &x[0])),
-        real(
+        math_function("exp", 1..=1, |x| Ok(x[0].exp()), |x| powers::exp(&x[0])),
+        math_function("ln", 1..=1, |x| logarithm(x[0]).map(f64::ln), |x| powers::ln(&x[0])),
+        math_function(
+            "log10",
+            1..=1,
+            |x| logarithm(x[0]).map(f64::log10),
+            |x| powers::log(&Fixed::from_integer(10), &x[0]),
+        ),
+        math_function(
             "log",
             1..=2,
             |x| match x {
@@ -367,7 +372,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 [base, x] => {
                     let divisor = logarithm(*base)?.ln();
                     if divisor == 0.0 {
-                        return Err(by_zero());
+                        return Err(division_by_zero());
                     }
                     logarithm(*x).map(|x| x.ln() / divisor)
                 }
@@ -378,7 +383,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 _ => powers::log(&Fixed::from_integer(10), &x[0]),
             },
         ),
-        real(
+        math_function(
             "power",
             2..=2,
             |x| {
@@ -402,7 +407,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 return Err(Error::new(ErrorKind::NumericOutOfRange, "factorial of a negative number is undefined"));
             }
             let product = (2..=i128::from(n)).try_fold(1i128, i128::checked_mul);
-            fit(product).map(|v| Value::Numeric(v, 0))
+            check_precision(product).map(|v| Value::Numeric(v, 0))
         }),
         Scalar::new("width_bucket", 4..=4, SqlType::Int4, |_, args| {
             let (x, low, high, count) = (float(&args[0]), float(&args[1]), float(&args[2]), integer(&args[3]));
@@ -427,9 +432,9 @@ pub(super) fn functions() -> Vec<Scalar> {
             _ => Ok(Value::Int4(0)),
         }),
         Scalar::new("trim_scale", 1..=1, SqlType::Numeric(None), |call, args| match &args[0] {
-            Value::Numeric(unscaled, own_scale) => {
+            Value::Numeric(unscaled, input_scale) => {
                 let scale = scale_of(call.result);
-                fit(rescale(*unscaled, *own_scale, scale)).map(|unscaled| Value::Numeric(unscaled, scale))
+                check_precision(rescale(*unscaled, *input_scale, scale)).map(|unscaled| Value::Numeric(unscaled, scale))
             }
             other => Ok(other.clone()),
         })

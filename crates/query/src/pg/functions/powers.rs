@@ -3,7 +3,7 @@
 //! Invariant: a result is the exact value rounded half away from zero to the requested scale. A result with more than
 //! 38 digits is an error.
 
-use super::numeric::{by_zero, out_of_range};
+use super::numeric::{division_by_zero, out_of_range};
 use atoll_model::{Error, ErrorKind, Result};
 use num_bigint::{BigInt, Sign};
 use std::sync::LazyLock;
@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 const DIGITS: u32 = 100;
 
 /// The value 1 at the working scale.
-static UNIT: LazyLock<BigInt> = LazyLock::new(|| ten(DIGITS));
+static UNIT: LazyLock<BigInt> = LazyLock::new(|| power_of_ten(DIGITS));
 
 /// Fractional bits used in series, where shifting is faster than division. A result has 38 decimal digits, and scaling
 /// an exponential by a power of two needs as many again.
@@ -27,11 +27,11 @@ const LARGEST_EXPONENT: i32 = 90;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Fixed(BigInt);
 
-fn ten(power: u32) -> BigInt {
+fn power_of_ten(power: u32) -> BigInt {
     BigInt::from(10).pow(power)
 }
 
-fn negative_scale() -> Error {
+fn invalid_scale_error() -> Error {
     Error::internal("scale of numeric is out of range")
 }
 
@@ -41,8 +41,9 @@ impl Fixed {
     /// # Errors
     /// `Internal` for a scale that no numeric can have.
     pub(super) fn new(unscaled: i128, scale: i8) -> Result<Fixed> {
-        let shift = u32::try_from(scale).ok().and_then(|scale| DIGITS.checked_sub(scale)).ok_or_else(negative_scale)?;
-        Ok(Fixed(BigInt::from(unscaled) * ten(shift)))
+        let shift =
+            u32::try_from(scale).ok().and_then(|scale| DIGITS.checked_sub(scale)).ok_or_else(invalid_scale_error)?;
+        Ok(Fixed(BigInt::from(unscaled) * power_of_ten(shift)))
     }
 
     pub(super) fn from_integer(value: i32) -> Fixed {
@@ -95,8 +96,8 @@ impl Fixed {
     /// 22003 if it has too many digits.
     pub(super) fn round(&self, scale: i8) -> Result<i128> {
         let dropped =
-            u32::try_from(scale).ok().and_then(|scale| DIGITS.checked_sub(scale)).ok_or_else(negative_scale)?;
-        let unit = ten(dropped);
+            u32::try_from(scale).ok().and_then(|scale| DIGITS.checked_sub(scale)).ok_or_else(invalid_scale_error)?;
+        let unit = power_of_ten(dropped);
         let half: BigInt = &unit / 2;
         let away = if self.is_negative() { -half } else { half };
         i128::try_from((&self.0 + away) / unit).map_err(|_| out_of_range())
@@ -135,8 +136,8 @@ fn artanh(z: &BigInt) -> BigInt {
 /// 2201E if `x` is not positive.
 pub(super) fn ln(x: &Fixed) -> Result<Fixed> {
     if x.is_zero() || x.is_negative() {
-        let what = if x.is_zero() { "zero" } else { "a negative number" };
-        return Err(Error::new(ErrorKind::InvalidLogarithm, format!("cannot take logarithm of {what}")));
+        let description = if x.is_zero() { "zero" } else { "a negative number" };
+        return Err(Error::new(ErrorKind::InvalidLogarithm, format!("cannot take logarithm of {description}")));
     }
     // Write x = m · 2^k with m between 3/4 and 3/2, where the series converges quickly. Scale small values up before
     // dividing, to preserve their digits.
@@ -189,7 +190,7 @@ pub(super) fn exp(x: &Fixed) -> Result<Fixed> {
 /// 2201E if an argument is not positive, or 22012 for base 1.
 pub(super) fn log(base: &Fixed, x: &Fixed) -> Result<Fixed> {
     let (base, x) = (ln(base)?, ln(x)?);
-    if base.is_zero() { Err(by_zero()) } else { Ok(x.divided_by(&base)) }
+    if base.is_zero() { Err(division_by_zero()) } else { Ok(x.divided_by(&base)) }
 }
 
 /// Raises `base` to the power `exponent`.
@@ -204,23 +205,24 @@ pub(super) fn power(base: &Fixed, exponent: &Fixed) -> Result<Fixed> {
     if base.is_zero() && !exponent.is_zero() {
         return Ok(base.clone());
     }
-    let (size, whole) = (Fixed(base.0.magnitude().clone().into()), exponent.to_integer());
-    if base.is_negative() && whole.is_none() {
+    let (magnitude, integer_exponent) = (Fixed(base.0.magnitude().clone().into()), exponent.to_integer());
+    if base.is_negative() && integer_exponent.is_none() {
         return invalid("a negative number raised to a non-integer power yields a complex result");
     }
-    let small_exponent = whole.as_ref().and_then(|n| i32::try_from(n).ok()).filter(|n| n.unsigned_abs() <= 38);
+    let small_exponent =
+        integer_exponent.as_ref().and_then(|n| i32::try_from(n).ok()).filter(|n| n.unsigned_abs() <= 38);
     let result = match small_exponent {
         // Multiply exactly. Only small integer powers can fall exactly on a rounding tie, which a logarithm would miss.
         Some(n) => {
             // Keep the product nonzero, so that it can be used as a divisor.
             let epsilon = Fixed(1.into());
             let product = (0..n.unsigned_abs())
-                .fold(Fixed::from_integer(1), |product, _| product.times(&size).max(epsilon.clone()));
+                .fold(Fixed::from_integer(1), |product, _| product.times(&magnitude).max(epsilon.clone()));
             if n < 0 { Fixed::from_integer(1).divided_by(&product) } else { product }
         }
-        None => exp(&ln(&size)?.times(exponent))?,
+        None => exp(&ln(&magnitude)?.times(exponent))?,
     };
-    let is_odd = whole.is_some_and(|n| n.bit(0));
+    let is_odd = integer_exponent.is_some_and(|n| n.bit(0));
     Ok(if base.is_negative() && is_odd { Fixed(-result.0) } else { result })
 }
 
@@ -232,7 +234,7 @@ mod tests {
         atoll_model::text::parse_numeric(text, Some((38, 19))).and_then(|(unscaled, scale)| Fixed::new(unscaled, scale))
     }
 
-    fn written(value: Result<Fixed>, scale: i8) -> String {
+    fn format_result(value: Result<Fixed>, scale: i8) -> String {
         match value.and_then(|value| value.round(scale)) {
             Ok(unscaled) => {
                 let mut out = vec![];
@@ -272,10 +274,10 @@ mod tests {
             (log(&number("1")?, &number("3.5")?), "22012"),
             (ln(&number("0")?), "2201E"),
         ] {
-            assert_eq!(written(value, 20), expected);
+            assert_eq!(format_result(value, 20), expected);
         }
-        assert_eq!(written(power(&number("0.5")?, &number("17")?), 16), "0.0000076293945313");
-        assert_eq!(written(power(&number("131072")?, &number("-1")?), 16), "0.0000076293945313");
+        assert_eq!(format_result(power(&number("0.5")?, &number("17")?), 16), "0.0000076293945313");
+        assert_eq!(format_result(power(&number("131072")?, &number("-1")?), 16), "0.0000076293945313");
         Ok(())
     }
 }

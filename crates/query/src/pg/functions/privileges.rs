@@ -19,12 +19,12 @@ enum PrivilegeTarget {
 
 pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scalar> {
     let on_relation =
-        |name: &'static str, arity: std::ops::RangeInclusive<usize>, possible: Privileges, column: bool| {
+        |name: &'static str, arity: std::ops::RangeInclusive<usize>, valid_privileges: Privileges, column: bool| {
             let current = identity.current_user.clone();
             catalog_function(catalog, name, arity, SqlType::Bool, move |catalog, args| {
                 let (user, rest) = user(catalog, &current, args, if column { 3 } else { 2 })?;
                 let Some(target) = relation(catalog, &rest[0])? else { return Ok(Value::Null) };
-                has_privilege(catalog, user.as_deref(), &target, possible, text(&rest[rest.len() - 1]))
+                has_privilege(catalog, user.as_deref(), &target, valid_privileges, text(&rest[rest.len() - 1]))
             })
         };
     let columns = Privileges::SELECT.union(Privileges::INSERT).union(Privileges::UPDATE).union(Privileges::REFERENCES);
@@ -39,7 +39,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scal
         let (user, rest) = user(catalog, &current, args, 2)?;
         let public = match &rest[0] {
             Value::Text(name) => {
-                let name = def::last_name(name);
+                let name = def::unqualified_name(name);
                 if !matches!(name.as_str(), "public" | "pg_catalog" | "information_schema" | "atoll") {
                     return Err(Error::new(ErrorKind::InvalidSchema, format!("schema \"{name}\" does not exist")));
                 }
@@ -51,9 +51,9 @@ pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scal
             let target = PrivilegeTarget::Object(Securable::Schema);
             return has_privilege(catalog, user.as_deref(), &target, Privileges::SCHEMA, text(&rest[1]));
         }
-        let wanted = show::parse_privileges(Privileges::SCHEMA, text(&rest[1]))?;
+        let requested = show::parse_privileges(Privileges::SCHEMA, text(&rest[1]))?;
         let superuser = user.is_some_and(|u| catalog.is_superuser(&u));
-        Ok(Value::Bool(superuser || wanted.contains(&(Privileges::USAGE, false))))
+        Ok(Value::Bool(superuser || requested.contains(&(Privileges::USAGE, false))))
     }));
     let current = identity.current_user.clone();
     functions.push(catalog_function(catalog, "pg_has_role", 2..=3, SqlType::Bool, move |catalog, args| {
@@ -84,8 +84,13 @@ pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scal
 
 /// Returns the role to check and the remaining arguments. If the call has no role argument, the role is the current
 /// user.
-fn user<'a>(catalog: &Catalog, current: &str, args: &'a [Value], rest: usize) -> Result<(Option<String>, &'a [Value])> {
-    if args.len() <= rest {
+fn user<'a>(
+    catalog: &Catalog,
+    current: &str,
+    args: &'a [Value],
+    other_arg_count: usize,
+) -> Result<(Option<String>, &'a [Value])> {
+    if args.len() <= other_arg_count {
         return Ok((Some(current.to_owned()), args));
     }
     let user = match &args[0] {
@@ -100,8 +105,10 @@ fn role(catalog: &Catalog, value: &Value) -> Result<String> {
         Value::Text(name) => return catalog.role_named(name).map(|role| role.name.clone()),
         oid => integer(oid),
     };
-    let found = catalog.roles.keys().find(|name| def::role_oid(catalog, name) == oid);
-    found.cloned().ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("role with OID {oid} does not exist")))
+    let role_name = catalog.roles.keys().find(|name| def::role_oid(catalog, name) == oid);
+    role_name
+        .cloned()
+        .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("role with OID {oid} does not exist")))
 }
 
 /// Resolves a relation by name or OID. Returns `None` for an unknown OID.
@@ -114,9 +121,9 @@ fn relation(catalog: &Catalog, value: &Value) -> Result<Option<PrivilegeTarget>>
         return Ok(Some(PrivilegeTarget::System));
     }
     let Ok(id) = u32::try_from(oid) else { return Ok(None) };
-    let own = RelationId(id);
-    if catalog.has_relation(own) {
-        return Ok(Some(PrivilegeTarget::Object(Securable::Relation(own))));
+    let relation_id = RelationId(id);
+    if catalog.has_relation(relation_id) {
+        return Ok(Some(PrivilegeTarget::Object(Securable::Relation(relation_id))));
     }
     // A fragment has the privileges of its table.
     Ok(catalog.fragment_by_id(FragmentId(id)).map(|(table, _)| PrivilegeTarget::Object(Securable::Relation(table.id))))
@@ -126,14 +133,14 @@ fn has_privilege(
     catalog: &Catalog,
     user: Option<&str>,
     target: &PrivilegeTarget,
-    possible: Privileges,
+    valid_privileges: Privileges,
     text: &str,
 ) -> Result<Value> {
     let has = match target {
-        PrivilegeTarget::Object(object) => show::has_any(catalog, user, *object, possible, text)?,
+        PrivilegeTarget::Object(object) => show::has_any(catalog, user, *object, valid_privileges, text)?,
         PrivilegeTarget::System => {
-            let wanted = show::parse_privileges(possible, text)?;
-            user.is_some_and(|u| catalog.is_superuser(u)) || wanted.contains(&(Privileges::SELECT, false))
+            let requested = show::parse_privileges(valid_privileges, text)?;
+            user.is_some_and(|u| catalog.is_superuser(u)) || requested.contains(&(Privileges::SELECT, false))
         }
     };
     Ok(Value::Bool(has))

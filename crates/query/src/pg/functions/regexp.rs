@@ -17,9 +17,9 @@ use std::str::Chars;
 struct Options {
     insensitive: bool,
     /// A dot or negated bracket expression does not match a newline.
-    within_lines: bool,
+    dot_excludes_newline: bool,
     /// `^` and `$` also match at line boundaries.
-    at_lines: bool,
+    multiline: bool,
     expanded: bool,
     literal: bool,
 }
@@ -29,10 +29,10 @@ impl Options {
         match letter {
             'i' => self.insensitive = true,
             'c' => self.insensitive = false,
-            'n' | 'm' => (self.within_lines, self.at_lines) = (true, true),
-            'p' => self.within_lines = true,
-            'w' => self.at_lines = true,
-            's' => (self.within_lines, self.at_lines) = (false, false),
+            'n' | 'm' => (self.dot_excludes_newline, self.multiline) = (true, true),
+            'p' => self.dot_excludes_newline = true,
+            'w' => self.multiline = true,
+            's' => (self.dot_excludes_newline, self.multiline) = (false, false),
             'x' => self.expanded = true,
             't' => self.expanded = false,
             'q' => self.literal = true,
@@ -66,17 +66,17 @@ pub(crate) fn translate(pattern: &str, flags: &str) -> Result<String> {
     let mut rest = pattern;
     if let Some(literal) = rest.strip_prefix("***=") {
         (options.literal, rest) = (true, literal);
-    } else if let Some(usual) = rest.strip_prefix("***:") {
-        rest = usual;
+    } else if let Some(stripped) = rest.strip_prefix("***:") {
+        rest = stripped;
     }
-    if let Some((letters, behind)) = rest.strip_prefix("(?").and_then(|inner| inner.split_once(')'))
+    if let Some((letters, remainder)) = rest.strip_prefix("(?").and_then(|inner| inner.split_once(')'))
         && !letters.is_empty()
         && letters.bytes().all(|letter| letter.is_ascii_lowercase())
     {
         letters.chars().try_for_each(|letter| options.apply_flag(letter))?;
-        rest = behind;
+        rest = remainder;
     }
-    let mut writer = Writer { out: String::with_capacity(pattern.len() + 8), dots: false, options };
+    let mut writer = PatternTranslator { out: String::with_capacity(pattern.len() + 8), has_dot: false, options };
     if options.literal {
         writer.out = regex::escape(rest);
     } else {
@@ -84,8 +84,8 @@ pub(crate) fn translate(pattern: &str, flags: &str) -> Result<String> {
     }
     let flags: String = [
         ('i', options.insensitive),
-        ('s', writer.dots && !options.within_lines),
-        ('m', options.at_lines),
+        ('s', writer.has_dot && !options.dot_excludes_newline),
+        ('m', options.multiline),
         ('x', options.expanded),
     ]
     .iter()
@@ -95,13 +95,13 @@ pub(crate) fn translate(pattern: &str, flags: &str) -> Result<String> {
     Ok(if flags.is_empty() { writer.out } else { format!("(?{flags}){}", writer.out) })
 }
 
-struct Writer {
+struct PatternTranslator {
     out: String,
-    dots: bool,
+    has_dot: bool,
     options: Options,
 }
 
-impl Writer {
+impl PatternTranslator {
     fn read(&mut self, pattern: &str) -> Result<()> {
         let mut chars = pattern.chars().peekable();
         while let Some(c) = chars.next() {
@@ -119,7 +119,7 @@ impl Writer {
                 // A brace that is not followed by a digit is literal.
                 '{' if !chars.peek().is_some_and(char::is_ascii_digit) => self.out.push_str("\\{"),
                 '.' => {
-                    self.dots = true;
+                    self.has_dot = true;
                     self.out.push('.');
                 }
                 c => self.out.push(c),
@@ -128,7 +128,7 @@ impl Writer {
         Ok(())
     }
 
-    fn escape(&mut self, chars: &mut Peekable<Chars<'_>>, within: bool) -> Result<()> {
+    fn escape(&mut self, chars: &mut Peekable<Chars<'_>>, in_brackets: bool) -> Result<()> {
         let Some(c) = chars.next() else { return Err(invalid("invalid escape \\ sequence")) };
         let mut hex = |max_digits: usize| {
             let mut digits = String::new();
@@ -137,13 +137,13 @@ impl Writer {
             }
             if digits.is_empty() { Err(invalid("invalid escape \\ sequence")) } else { Ok(format!("\\x{{{digits}}}")) }
         };
-        let made = match c {
-            'm' if !within => "\\b{start}".into(),
-            'M' if !within => "\\b{end}".into(),
-            'y' if !within => "\\b".into(),
-            'Y' if !within => "\\B".into(),
-            'A' if !within => "\\A".into(),
-            'Z' if !within => "\\z".into(),
+        let result = match c {
+            'm' if !in_brackets => "\\b{start}".into(),
+            'M' if !in_brackets => "\\b{end}".into(),
+            'y' if !in_brackets => "\\b".into(),
+            'Y' if !in_brackets => "\\B".into(),
+            'A' if !in_brackets => "\\A".into(),
+            'Z' if !in_brackets => "\\z".into(),
             'd' | 'D' | 's' | 'S' | 'w' | 'W' | 'f' | 'n' | 'r' | 't' | 'v' => format!("\\{c}"),
             'a' => "\\x07".into(),
             'b' => "\\x08".into(),
@@ -157,7 +157,7 @@ impl Writer {
             c if c.is_ascii_alphanumeric() => return Err(invalid("invalid escape \\ sequence")),
             c => regex::escape(&c.to_string()),
         };
-        self.out.push_str(&made);
+        self.out.push_str(&result);
         Ok(())
     }
 
@@ -173,7 +173,7 @@ impl Writer {
         self.out.push('[');
         if chars.next_if_eq(&'^').is_some() {
             self.out.push('^');
-            if self.options.within_lines {
+            if self.options.dot_excludes_newline {
                 self.out.push_str("\\n");
             }
         }
@@ -215,38 +215,40 @@ fn with_pattern<T>(pattern: &Value, flags: Option<&Value>, f: impl FnOnce(&Patte
     }
     let (pattern, flags) = (text(pattern), flags.map_or("", text));
     LAST.with_borrow_mut(|last| {
-        if let Some((known, with, compiled)) = last
-            && known == pattern
-            && with == flags
+        if let Some((cached_pattern, cached_flags, compiled)) = last
+            && cached_pattern == pattern
+            && cached_flags == flags
         {
             return f(compiled);
         }
         let compiled = Pattern::new(&translate(pattern, flags)?).map_err(|e| invalid(&e))?;
-        let made = f(&compiled);
+        let result = f(&compiled);
         *last = Some((pattern.to_owned(), flags.to_owned(), compiled));
-        made
+        result
     })
 }
 
 /// Returns the capture groups of a match, or the whole match if the pattern has none.
-fn groups(found: &RegexMatch<'_>) -> Value {
-    let all = found.groups();
-    let own = usize::from(all.len() > 1);
-    Value::Array(all.skip(own).map(|group| group.map_or(Value::Null, |text| Value::Text(text.to_owned()))).collect())
+fn groups(regex_match: &RegexMatch<'_>) -> Value {
+    let all = regex_match.groups();
+    let skip_count = usize::from(all.len() > 1);
+    Value::Array(
+        all.skip(skip_count).map(|group| group.map_or(Value::Null, |text| Value::Text(text.to_owned()))).collect(),
+    )
 }
 
 /// Appends the replacement for one match. `\1` to `\9` are its groups, and `\&` is the whole match.
-fn expand(replacement: &str, found: &RegexMatch<'_>, out: &mut String) -> Result<()> {
-    let group = |at| found.group(at).unwrap_or_default();
+fn expand(replacement: &str, regex_match: &RegexMatch<'_>, out: &mut String) -> Result<()> {
+    let group = |group_index| regex_match.group(group_index).unwrap_or_default();
     let mut rest = replacement;
     while let Some((plain, escaped)) = rest.split_once('\\') {
-        let (meaning, length) = match escaped.bytes().next() {
+        let (expansion, length) = match escaped.bytes().next() {
             Some(b'&') => (group(0), 1),
             Some(digit @ b'1'..=b'9') => (group(usize::from(digit - b'0')), 1),
             Some(b'\\') => ("\\", 1),
             _ => ("\\", 0),
         };
-        out.extend([plain, meaning]);
+        out.extend([plain, expansion]);
         check_value_size(out.len())?;
         rest = &escaped[length..];
     }
@@ -255,19 +257,19 @@ fn expand(replacement: &str, found: &RegexMatch<'_>, out: &mut String) -> Result
 }
 
 /// Returns the byte offset of the 1-based character position `start`.
-fn byte_offset(whole: &str, start: i64) -> Result<usize> {
-    let at = usize::try_from(start - 1).ok().filter(|_| start > 0);
-    let Some(at) = at else {
+fn byte_offset(input: &str, start: i64) -> Result<usize> {
+    let index = usize::try_from(start - 1).ok().filter(|_| start > 0);
+    let Some(index) = index else {
         return Err(Error::new(
             ErrorKind::InvalidParameterValue,
             format!("invalid value for parameter \"start\": {start}"),
         ));
     };
-    Ok(whole.char_indices().nth(at).map_or(whole.len(), |(at, _)| at))
+    Ok(input.char_indices().nth(index).map_or(input.len(), |(index, _)| index))
 }
 
 fn replace(args: &[Value]) -> Result<Value> {
-    let (whole, replacement) = (text(&args[0]), text(&args[2]));
+    let (input, replacement) = (text(&args[0]), text(&args[2]));
     // The fourth argument is the flags if it is text, and the start position otherwise.
     let (start, nth, flags) = match &args[3..] {
         [] => (1, None, None),
@@ -276,50 +278,50 @@ fn replace(args: &[Value]) -> Result<Value> {
         [start, nth, rest @ ..] => (integer(start), Some(integer(nth)), rest.first()),
     };
     let all = flags.is_some_and(|flags| text(flags).contains('g')) && nth.is_none() || nth == Some(0);
-    let wanted = usize::try_from(nth.unwrap_or(1).max(1)).unwrap_or(usize::MAX);
-    let from = byte_offset(whole, start)?;
+    let occurrence = usize::try_from(nth.unwrap_or(1).max(1)).unwrap_or(usize::MAX);
+    let from = byte_offset(input, start)?;
     with_pattern(&args[1], flags, |pattern| {
-        let (mut out, mut behind) = (String::with_capacity(whole.len()), 0);
-        for (at, found) in pattern.matches(whole, from).enumerate() {
-            if !(all || at + 1 == wanted) {
+        let (mut out, mut copied_end) = (String::with_capacity(input.len()), 0);
+        for (match_index, regex_match) in pattern.matches(input, from).enumerate() {
+            if !(all || match_index + 1 == occurrence) {
                 continue;
             }
-            let range = found.range();
-            out.push_str(&whole[behind..range.start]);
-            expand(replacement, &found, &mut out)?;
-            behind = range.end;
+            let range = regex_match.range();
+            out.push_str(&input[copied_end..range.start]);
+            expand(replacement, &regex_match, &mut out)?;
+            copied_end = range.end;
             if !all {
                 break;
             }
         }
-        out.push_str(&whole[behind..]);
+        out.push_str(&input[copied_end..]);
         Ok(Value::Text(out))
     })
 }
 
 fn split(args: &[Value]) -> Result<Value> {
-    let whole = text(&args[0]);
+    let input = text(&args[0]);
     with_pattern(&args[1], args.get(2), |pattern| {
         let (mut out, mut from) = (vec![], 0);
-        for found in pattern.matches(whole, 0).map(|found| found.range()) {
+        for regex_match in pattern.matches(input, 0).map(|regex_match| regex_match.range()) {
             // An empty match at either end, or directly after another match, does not split.
-            if found.is_empty() && (found.start == from || found.start == whole.len()) {
+            if regex_match.is_empty() && (regex_match.start == from || regex_match.start == input.len()) {
                 continue;
             }
-            out.push(Value::Text(whole[from..found.start].to_owned()));
+            out.push(Value::Text(input[from..regex_match.start].to_owned()));
             check_batch_size(out.len() * size_of::<Value>())?;
-            from = found.end;
+            from = regex_match.end;
         }
-        out.push(Value::Text(whole[from..].to_owned()));
+        out.push(Value::Text(input[from..].to_owned()));
         Ok(Value::Array(out))
     })
 }
 
 /// Implements `substring(text FROM pattern)`: returns the first group, or the whole match.
-pub(super) fn substring(whole: &Value, pattern: &Value) -> Result<Value> {
+pub(super) fn substring(input: &Value, pattern: &Value) -> Result<Value> {
     with_pattern(pattern, None, |pattern| {
-        let found = pattern.matches(text(whole), 0).next().map(|found| groups(&found));
-        Ok(match found {
+        let regex_match = pattern.matches(text(input), 0).next().map(|regex_match| groups(&regex_match));
+        Ok(match regex_match {
             Some(Value::Array(groups)) => groups.into_iter().next().unwrap_or(Value::Null),
             _ => Value::Null,
         })
@@ -334,17 +336,17 @@ pub(super) fn functions() -> Vec<Scalar> {
         Scalar::new("regexp_replace", 3..=6, SqlType::Text, |_, args| replace(args)),
         Scalar::new("regexp_match", 2..=3, texts(), |_, args| {
             with_pattern(&args[1], args.get(2), |pattern| {
-                let found = pattern.matches(text(&args[0]), 0).next();
-                Ok(found.map_or(Value::Null, |found| groups(&found)))
+                let regex_match = pattern.matches(text(&args[0]), 0).next();
+                Ok(regex_match.map_or(Value::Null, |regex_match| groups(&regex_match)))
             })
         }),
         Scalar::new("atoll_matches", 2..=3, SqlType::Array(Box::new(texts())), |_, args| {
             let all = args.get(2).is_some_and(|flags| text(flags).contains('g'));
             with_pattern(&args[1], args.get(2), |pattern| {
-                let found = pattern.matches(text(&args[0]), 0).take(if all { usize::MAX } else { 1 });
+                let regex_match = pattern.matches(text(&args[0]), 0).take(if all { usize::MAX } else { 1 });
                 let mut total = 0;
-                let matches = found.map(|found| {
-                    let groups = groups(&found);
+                let matches = regex_match.map(|regex_match| {
+                    let groups = groups(&regex_match);
                     total += groups.size();
                     check_batch_size(total).map(|()| groups)
                 });
@@ -355,18 +357,18 @@ pub(super) fn functions() -> Vec<Scalar> {
             with_pattern(&args[1], args.get(2), |pattern| Ok(Value::Bool(pattern.is_match(text(&args[0])))))
         }),
         Scalar::new("regexp_count", 2..=4, SqlType::Int4, |_, args| {
-            let whole = text(&args[0]);
-            let from = byte_offset(whole, args.get(2).map_or(1, integer))?;
+            let input = text(&args[0]);
+            let from = byte_offset(input, args.get(2).map_or(1, integer))?;
             with_pattern(&args[1], args.get(3), |pattern| {
-                let count = pattern.matches(whole, from).count();
+                let count = pattern.matches(input, from).count();
                 Ok(Value::Int4(i32::try_from(count).unwrap_or(i32::MAX)))
             })
         }),
         Scalar::new("regexp_substr", 2..=2, SqlType::Text, |_, args| {
             with_pattern(&args[1], None, |pattern| {
-                let found = pattern.matches(text(&args[0]), 0).next();
-                let found = found.and_then(|found| found.group(0));
-                Ok(found.map_or(Value::Null, |text| Value::Text(text.to_owned())))
+                let regex_match = pattern.matches(text(&args[0]), 0).next();
+                let regex_match = regex_match.and_then(|regex_match| regex_match.group(0));
+                Ok(regex_match.map_or(Value::Null, |text| Value::Text(text.to_owned())))
             })
         }),
     ]
@@ -379,7 +381,7 @@ mod tests {
     #[test]
     fn patterns_follow_postgresql_semantics() -> Result<()> {
         // The expected results come from PostgreSQL 15.
-        for (whole, pattern, matches) in [
+        for (input, pattern, matches) in [
             ("one\ntwo", "^one.two$", true),
             ("one\ntwo", "^two", false),
             ("one\ntwo", "(?n)^two", true),
@@ -402,7 +404,7 @@ mod tests {
             ("a1", "^[[:alpha:]][[:digit:]]$", true),
         ] {
             let compiled = Pattern::new(&translate(pattern, "")?).map_err(|e| invalid(&e))?;
-            assert_eq!(compiled.is_match(whole), matches, "{whole:?} ~ {pattern:?}");
+            assert_eq!(compiled.is_match(input), matches, "{input:?} ~ {pattern:?}");
         }
         assert_eq!(translate("^abc", "")?, "^abc", "a pattern without a dot is unchanged");
         for unsupported in ["(a)\\1", "a(?=b)", "a(?!b)"] {

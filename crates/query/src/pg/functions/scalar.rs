@@ -166,8 +166,8 @@ impl ScalarUDFImpl for Scalar {
         let result = SqlType::of_field(&args.return_field)
             .ok_or_else(|| external(Error::internal(format!("{} has no result type", self.name))))?;
         let all_scalar = args.args.iter().all(|a| matches!(a, ColumnarValue::Scalar(_)));
-        let once = all_scalar && self.signature.volatility != Volatility::Volatile;
-        let count = if once { 1 } else { args.number_rows };
+        let evaluate_once = all_scalar && self.signature.volatility != Volatility::Volatile;
+        let count = if evaluate_once { 1 } else { args.number_rows };
         let call = Call { types: &types, result: &result, options: &args.config_options };
         sizes::check_arguments(&args.args, count).map_err(external)?;
         let input = if args.args.is_empty() {
@@ -199,7 +199,7 @@ impl ScalarUDFImpl for Scalar {
             output.push(value);
         }
         let array = array_of(&result, output).map_err(external)?;
-        if once {
+        if evaluate_once {
             Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&array, 0)?))
         } else {
             Ok(ColumnarValue::Array(array))
@@ -221,8 +221,8 @@ pub fn values(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Value>> {
 /// `Internal` if a value has a different type.
 pub fn array_of(ty: &SqlType, values: Vec<Value>) -> Result<ArrayRef> {
     if *ty == SqlType::Interval {
-        let spans = values.iter().map(|v| interval(v).map(to_arrow));
-        return Ok(Arc::new(spans.collect::<IntervalMonthDayNanoArray>()));
+        let intervals = values.iter().map(|v| interval(v).map(to_arrow));
+        return Ok(Arc::new(intervals.collect::<IntervalMonthDayNanoArray>()));
     }
     let schema = Arc::new(Schema::new(vec![ty.field("r", true)]));
     let rows: Vec<Row> = values.into_iter().map(|v| vec![v]).collect();
@@ -232,23 +232,23 @@ pub fn array_of(ty: &SqlType, values: Vec<Value>) -> Result<ArrayRef> {
 /// Converts argument arrays to rows. Intervals use the representation of [`interval_value`].
 fn input(arrays: &[ArrayRef], types: &[SqlType]) -> Result<Vec<Row>> {
     let mut arrays = arrays.to_vec();
-    let mut spans = vec![];
+    let mut intervals = vec![];
     let mut row_types = types.to_vec();
-    for (at, ty) in types.iter().enumerate().filter(|(_, t)| **t == SqlType::Interval) {
-        let array = rows::cast_to_sql_type(&arrays[at], ty)?;
-        arrays[at] = Arc::new(NullArray::new(array.len()));
-        row_types[at] = SqlType::Text;
-        spans.push((at, array));
+    for (column_index, ty) in types.iter().enumerate().filter(|(_, t)| **t == SqlType::Interval) {
+        let array = rows::cast_to_sql_type(&arrays[column_index], ty)?;
+        arrays[column_index] = Arc::new(NullArray::new(array.len()));
+        row_types[column_index] = SqlType::Text;
+        intervals.push((column_index, array));
     }
     let fields: Vec<Field> =
         arrays.iter().enumerate().map(|(i, a)| Field::new(i.to_string(), a.data_type().clone(), true)).collect();
     let batch = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays)
         .map_err(|e| Error::internal(format!("could not build a batch of function arguments: {e}")))?;
     let mut rows = rows::from_batch(&batch, &row_types)?;
-    for (at, array) in spans {
+    for (column_index, array) in intervals {
         let Some(array) = array.as_primitive_opt::<IntervalMonthDayNanoType>() else { continue };
         for (row, span) in rows.iter_mut().zip(array) {
-            row[at] = span.map_or(Value::Null, |v| interval_value(from_arrow(v)));
+            row[column_index] = span.map_or(Value::Null, |v| interval_value(from_arrow(v)));
         }
     }
     Ok(rows)

@@ -191,7 +191,7 @@ pub fn expression_depends_on_session(expr: &Expr) -> bool {
 pub fn plan_depends_on_session(plan: &LogicalPlan) -> bool {
     let mut depends = false;
     let walked = plan.apply_with_subqueries(|node| {
-        depends |= matches!(node, LogicalPlan::TableScan(s) if SESSION_VIEWS.contains(&s.table_name.table()) && crate::pg::catalogs::is_system(s));
+        depends |= matches!(node, LogicalPlan::TableScan(s) if SESSION_VIEWS.contains(&s.table_name.table()) && crate::pg::catalogs::scans_system_table(s));
         node.apply_expressions(|expr| {
             depends |= expression_depends_on_session(expr);
             Ok(TreeNodeRecursion::Continue)
@@ -207,7 +207,7 @@ pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scal
     let constant = |name, value: String| {
         Scalar::new(name, 0..=0, SqlType::Text, move |_, _| Ok(Value::Text(value.clone()))).stable()
     };
-    let began = |name| {
+    let transaction_start_function = |name| {
         Scalar::new(name, 0..=0, SqlType::TimestampTz(None), |call, _| {
             Ok(Value::TimestampTz(hooks(call)?.transaction_start()))
         })
@@ -247,10 +247,10 @@ pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scal
         })
         .volatile(),
         Scalar::new("atoll.locate", 2..=33, SqlType::Text, |call, args| {
-            let shown = args.iter().zip(call.types.iter()).map(|(value, ty)| atoll_model::text::to_text(ty, value));
-            let key: Vec<String> = shown.skip(1).collect();
-            let found = hooks(call)?.locate(text(&args[0]), &key.iter().map(String::as_str).collect::<Vec<_>>())?;
-            Ok(found.map_or(Value::Null, Value::Text))
+            let arg_texts = args.iter().zip(call.types.iter()).map(|(value, ty)| atoll_model::text::to_text(ty, value));
+            let key: Vec<String> = arg_texts.skip(1).collect();
+            let location = hooks(call)?.locate(text(&args[0]), &key.iter().map(String::as_str).collect::<Vec<_>>())?;
+            Ok(location.map_or(Value::Null, Value::Text))
         })
         .volatile(),
         Scalar::new("atoll.clear_cache", 0..=0, SqlType::Text, |call, _| {
@@ -269,10 +269,10 @@ pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scal
         Scalar::new("pg_is_in_recovery", 0..=0, SqlType::Bool, |_, _| Ok(Value::Bool(false))).stable(),
         Scalar::new("clock_timestamp", 0..=0, SqlType::TimestampTz(None), |_, _| Ok(Value::TimestampTz(clock::now())))
             .volatile(),
-        began("now"),
-        began("current_timestamp"),
-        began("transaction_timestamp"),
-        began("statement_timestamp"),
+        transaction_start_function("now"),
+        transaction_start_function("current_timestamp"),
+        transaction_start_function("transaction_timestamp"),
+        transaction_start_function("statement_timestamp"),
         Scalar::new("localtimestamp", 0..=0, SqlType::Timestamp(None), |call, _| {
             Ok(Value::Timestamp(call.zone().to_local(hooks(call)?.transaction_start())))
         })
@@ -319,14 +319,14 @@ pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scal
                     ));
                 }
             };
-            let ended = hooks(call)?.resolve_transaction(text(&args[0]), commit)?;
-            Ok(Value::Int8(i64::try_from(ended).unwrap_or(i64::MAX)))
+            let resolved_count = hooks(call)?.resolve_transaction(text(&args[0]), commit)?;
+            Ok(Value::Int8(i64::try_from(resolved_count).unwrap_or(i64::MAX)))
         })
         .volatile(),
     );
     let sequences = |catalog: &Arc<Catalog>| {
         let catalog = catalog.clone();
-        move |args: &[Value]| sequence(&catalog, &args[0])
+        move |args: &[Value]| find_sequence(&catalog, &args[0])
     };
     let find = sequences(catalog);
     functions.push(
@@ -355,23 +355,23 @@ pub(super) fn functions(catalog: &Arc<Catalog>, identity: &Identity) -> Vec<Scal
 }
 
 /// Looks up a sequence by name or OID.
-fn sequence(catalog: &Catalog, value: &Value) -> Result<Arc<Sequence>> {
-    let found = match value {
-        Value::Text(name) => catalog.sequence(&super::definitions::last_name(name)),
+fn find_sequence(catalog: &Catalog, value: &Value) -> Result<Arc<Sequence>> {
+    let matching_sequence = match value {
+        Value::Text(name) => catalog.sequence(&super::definitions::unqualified_name(name)),
         other => {
             other.as_i64().and_then(|id| u32::try_from(id).ok()).and_then(|id| catalog.sequences.get(&RelationId(id)))
         }
     };
-    let shown = match value {
+    let display_name = match value {
         Value::Text(name) => name.clone(),
         other => integer(other).to_string(),
     };
-    found.cloned().ok_or_else(|| {
-        let known = catalog.names.contains_key(&super::definitions::last_name(&shown));
-        if known {
-            Error::new(ErrorKind::WrongObjectType, format!("\"{shown}\" is not a sequence"))
+    matching_sequence.cloned().ok_or_else(|| {
+        let relation_exists = catalog.names.contains_key(&super::definitions::unqualified_name(&display_name));
+        if relation_exists {
+            Error::new(ErrorKind::WrongObjectType, format!("\"{display_name}\" is not a sequence"))
         } else {
-            Error::new(ErrorKind::UndefinedTable, format!("relation \"{shown}\" does not exist"))
+            Error::new(ErrorKind::UndefinedTable, format!("relation \"{display_name}\" does not exist"))
         }
     })
 }

@@ -43,9 +43,9 @@ pub(super) fn check_batch_size(bytes: usize) -> atoll_model::Result<()> {
 pub(super) fn check_arguments(args: &[ColumnarValue], rows: usize) -> atoll_model::Result<()> {
     let size = |arg: &ColumnarValue| match arg {
         // A list may be a slice of a much larger buffer.
-        ColumnarValue::Scalar(ScalarValue::List(list)) => bytes(&leaves(list.values())).saturating_mul(rows),
+        ColumnarValue::Scalar(ScalarValue::List(list)) => bytes(&leaf_values(list.values())).saturating_mul(rows),
         ColumnarValue::Scalar(value) => value.size().saturating_mul(rows),
-        ColumnarValue::Array(array) => bytes(&leaves(array)),
+        ColumnarValue::Array(array) => bytes(&leaf_values(array)),
     };
     check_batch_size(args.iter().map(size).fold(0, usize::saturating_add))
 }
@@ -56,17 +56,17 @@ pub(super) fn check_arguments(args: &[ColumnarValue], rows: usize) -> atoll_mode
 /// Fails if DataFusion lacks one of these functions.
 pub(super) fn register(state: &mut SessionState) -> Result<()> {
     for (name, growth) in [
-        ("replace", Growth::Replace),
-        ("repeat", Growth::Repeat),
-        ("lpad", Growth::Pad),
-        ("rpad", Growth::Pad),
-        ("array_to_string", Growth::Join),
-        ("array_repeat", Growth::Fill { element: 0 }),
-        ("array_resize", Growth::Fill { element: 2 }),
-        ("array_replace_all", Growth::ReplaceElements),
-        ("array_replace_n", Growth::ReplaceElements),
-        ("range", Growth::Range),
-        ("generate_series", Growth::Range),
+        ("replace", OutputGrowth::Replace),
+        ("repeat", OutputGrowth::Repeat),
+        ("lpad", OutputGrowth::Pad),
+        ("rpad", OutputGrowth::Pad),
+        ("array_to_string", OutputGrowth::Join),
+        ("array_repeat", OutputGrowth::Fill { element: 0 }),
+        ("array_resize", OutputGrowth::Fill { element: 2 }),
+        ("array_replace_all", OutputGrowth::ReplaceElements),
+        ("array_replace_n", OutputGrowth::ReplaceElements),
+        ("range", OutputGrowth::Range),
+        ("generate_series", OutputGrowth::Range),
     ] {
         let inner = state.udf(name)?;
         state.register_udf(Arc::new(ScalarUDF::from(SizeChecked { inner, growth })))?;
@@ -76,10 +76,10 @@ pub(super) fn register(state: &mut SessionState) -> Result<()> {
 }
 
 /// Returns the innermost elements of an array of lists, or the array itself.
-fn leaves(array: &ArrayRef) -> ArrayRef {
+fn leaf_values(array: &ArrayRef) -> ArrayRef {
     let Some(list) = array.as_list_opt::<i32>() else { return array.clone() };
     let (start, end) = (list.value_offsets()[0] as usize, list.value_offsets()[list.len()] as usize);
-    leaves(&list.values().slice(start, end - start))
+    leaf_values(&list.values().slice(start, end - start))
 }
 
 fn bytes(array: &ArrayRef) -> usize {
@@ -93,14 +93,14 @@ struct Arguments<'a> {
 }
 
 impl Arguments<'_> {
-    fn get(&self, at: usize) -> Option<(&ArrayRef, usize)> {
-        let array = self.arrays.get(at)?;
+    fn get(&self, index: usize) -> Option<(&ArrayRef, usize)> {
+        let array = self.arrays.get(index)?;
         let row = if array.len() == 1 { 0 } else { self.row };
         array.is_valid(row).then_some((array, row))
     }
 
-    fn text(&self, at: usize) -> &str {
-        let Some((array, row)) = self.get(at) else { return "" };
+    fn text(&self, index: usize) -> &str {
+        let Some((array, row)) = self.get(index) else { return "" };
         match array.data_type() {
             DataType::Utf8 => array.as_string::<i32>().value(row),
             DataType::LargeUtf8 => array.as_string::<i64>().value(row),
@@ -110,9 +110,9 @@ impl Arguments<'_> {
     }
 
     /// Returns an integer argument, or a date, timestamp or interval in nanoseconds.
-    fn number(&self, at: usize) -> Option<i128> {
+    fn number(&self, index: usize) -> Option<i128> {
         const DAY: i128 = 86_400_000_000_000;
-        let (array, row) = self.get(at)?;
+        let (array, row) = self.get(index)?;
         Some(match ScalarValue::try_from_array(array, row).ok()? {
             ScalarValue::Int64(n) | ScalarValue::TimestampNanosecond(n, _) => i128::from(n?),
             ScalarValue::TimestampMicrosecond(n, _) => i128::from(n?) * 1000,
@@ -124,18 +124,18 @@ impl Arguments<'_> {
         })
     }
 
-    fn count(&self, at: usize) -> usize {
-        to_count(self.number(at).unwrap_or(0))
+    fn count(&self, index: usize) -> usize {
+        to_count(self.number(index).unwrap_or(0))
     }
 
     /// Returns the number of elements in an array argument.
-    fn elements(&self, at: usize) -> usize {
-        self.get(at).map_or(0, |(array, row)| leaves(&array.slice(row, 1)).len())
+    fn elements(&self, index: usize) -> usize {
+        self.get(index).map_or(0, |(array, row)| leaf_values(&array.slice(row, 1)).len())
     }
 
     /// Returns the size of an argument as an array element, in bytes.
-    fn element_bytes(&self, at: usize) -> usize {
-        self.get(at).map_or(0, |(array, row)| bytes(&leaves(&array.slice(row, 1)))).max(ELEMENT_BYTES)
+    fn element_bytes(&self, index: usize) -> usize {
+        self.get(index).map_or(0, |(array, row)| bytes(&leaf_values(&array.slice(row, 1)))).max(ELEMENT_BYTES)
     }
 }
 
@@ -145,7 +145,7 @@ fn to_count(number: i128) -> usize {
 
 /// How a function's result grows with its arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Growth {
+enum OutputGrowth {
     Replace,
     Repeat,
     Pad,
@@ -158,23 +158,23 @@ enum Growth {
     Range,
 }
 
-impl Growth {
+impl OutputGrowth {
     /// Estimates the bytes that the function adds for one row.
     fn estimate(self, args: &Arguments<'_>) -> usize {
         match self {
-            Growth::Replace => {
+            OutputGrowth::Replace => {
                 let (text, from) = (args.text(0), args.text(1));
                 let added = args.text(2).len().saturating_sub(from.len());
-                let at_most = (text.len() / from.len().max(1)).saturating_mul(added);
+                let upper_bound = (text.len() / from.len().max(1)).saturating_mul(added);
                 // Count the actual matches only if the upper bound is large, because counting costs an extra scan.
-                if at_most <= 4096 { at_most } else { text.matches(from).count().saturating_mul(added) }
+                if upper_bound <= 4096 { upper_bound } else { text.matches(from).count().saturating_mul(added) }
             }
-            Growth::Repeat => args.text(0).len().saturating_mul(args.count(1)),
-            Growth::Pad => args.count(1).saturating_mul(if args.text(2).is_ascii() { 1 } else { 4 }),
-            Growth::Join => args.elements(0).saturating_mul(args.text(1).len() + args.text(2).len()),
-            Growth::Fill { element } => args.count(1).saturating_mul(args.element_bytes(element)),
-            Growth::ReplaceElements => args.elements(0).saturating_mul(args.element_bytes(2)),
-            Growth::Range => {
+            OutputGrowth::Repeat => args.text(0).len().saturating_mul(args.count(1)),
+            OutputGrowth::Pad => args.count(1).saturating_mul(if args.text(2).is_ascii() { 1 } else { 4 }),
+            OutputGrowth::Join => args.elements(0).saturating_mul(args.text(1).len() + args.text(2).len()),
+            OutputGrowth::Fill { element } => args.count(1).saturating_mul(args.element_bytes(element)),
+            OutputGrowth::ReplaceElements => args.elements(0).saturating_mul(args.element_bytes(2)),
+            OutputGrowth::Range => {
                 let span = match args.arrays.len() {
                     1 => args.number(0),
                     _ => args.number(0).zip(args.number(1)).map(|(start, stop)| stop - start),
@@ -190,7 +190,7 @@ impl Growth {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct SizeChecked {
     inner: Arc<ScalarUDF>,
-    growth: Growth,
+    growth: OutputGrowth,
 }
 
 impl ScalarUDFImpl for SizeChecked {
@@ -270,10 +270,10 @@ impl AggregateUDFImpl for StringAgg {
     }
 
     fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
-        let delimiter = long_delimiter(&args);
+        let delimiter_len = long_delimiter(&args);
         let inner = self.inner.accumulator(args)?;
-        let Some(delimiter) = delimiter else { return Ok(inner) };
-        Ok(Box::new(DelimiterCounter { inner, delimiter, values: 0 }))
+        let Some(delimiter_len) = delimiter_len else { return Ok(inner) };
+        Ok(Box::new(DelimiterCounter { inner, delimiter_len, values: 0 }))
     }
 
     fn reverse_expr(&self) -> ReversedUDAF {
@@ -292,15 +292,15 @@ impl AggregateUDFImpl for StringAgg {
 #[derive(Debug)]
 struct DelimiterCounter {
     inner: Box<dyn Accumulator>,
-    delimiter: usize,
+    delimiter_len: usize,
     values: usize,
 }
 
 impl DelimiterCounter {
     fn count(&mut self, arrays: &[ArrayRef]) -> Result<()> {
         // With DISTINCT or ORDER BY, a partial state is a list of the values.
-        self.values += arrays.first().map(leaves).map_or(0, |values| values.len() - values.logical_null_count());
-        check_value_size(self.values.saturating_mul(self.delimiter)).map_err(external)
+        self.values += arrays.first().map(leaf_values).map_or(0, |values| values.len() - values.logical_null_count());
+        check_value_size(self.values.saturating_mul(self.delimiter_len)).map_err(external)
     }
 }
 
@@ -324,6 +324,6 @@ impl Accumulator for DelimiterCounter {
     }
 
     fn size(&self) -> usize {
-        self.inner.size() + self.values * self.delimiter
+        self.inner.size() + self.values * self.delimiter_len
     }
 }

@@ -46,15 +46,15 @@ impl AsyncScalarUDFImpl for Sleep {
     async fn invoke_async_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let seconds = args.args[0].to_array(args.number_rows)?;
         let seconds: &Float64Array = as_float64_array(&seconds)?;
-        let mut shown: Vec<Option<&str>> = Vec::with_capacity(seconds.len());
+        let mut results: Vec<Option<&str>> = Vec::with_capacity(seconds.len());
         for seconds in seconds {
             // A negative value or NaN returns immediately. A value too large for a `Duration` sleeps forever.
             if let Some(seconds) = seconds.filter(|s| *s > 0.0) {
                 tokio::time::sleep(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)).await;
             }
-            shown.push(seconds.map(|_| ""));
+            results.push(seconds.map(|_| ""));
         }
-        let shown: ArrayRef = Arc::new(StringArray::from(shown));
-        Ok(ColumnarValue::Array(shown))
+        let results: ArrayRef = Arc::new(StringArray::from(results));
+        Ok(ColumnarValue::Array(results))
     }
 }

@@ -1,17 +1,17 @@
 //! Catalog information functions: names and definitions by OID, sizes and visibility.
 
-use super::definitions::{self as def, last_name};
+use super::definitions::{self as def, unqualified_name};
 use super::scalar::{Scalar, integer, text};
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, RelationId, Result, SiteId, SqlType, Table, Value};
 use std::sync::Arc;
 
 pub(super) fn functions(catalog: &Arc<Catalog>) -> Vec<Scalar> {
-    let mut made = by_oid(catalog);
-    made.extend(plain());
-    made.extend(object("atoll_regtype_oid", "atoll_regtype_text", type_oid, type_name));
-    made.extend(object("atoll_regnamespace_oid", "atoll_regnamespace_text", schema_oid, schema_name));
-    made.extend(sizes(catalog));
-    made
+    let mut scalars = oid_lookup_functions(catalog);
+    scalars.extend(catalog_independent_functions());
+    scalars.extend(reg_type_functions("atoll_regtype_oid", "atoll_regtype_text", type_oid, type_name));
+    scalars.extend(reg_type_functions("atoll_regnamespace_oid", "atoll_regnamespace_text", schema_oid, schema_name));
+    scalars.extend(size_functions(catalog));
+    scalars
 }
 
 /// Resolves an OID or name to a table, and to one of its fragments if it names a fragment.
@@ -30,8 +30,8 @@ fn resolve_table<'c>(catalog: &'c Catalog, value: &Value) -> Result<Option<(&'c 
 
 /// Returns the size functions. Indexes are stored with their table's rows, so a table's size includes them and their
 /// own size is 0.
-fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
-    let mut made = vec![];
+fn size_functions(catalog: &Arc<Catalog>) -> Vec<Scalar> {
+    let mut scalars = vec![];
     for (name, arity) in [
         ("pg_table_size", 1..=1),
         ("pg_relation_size", 1..=2),
@@ -39,15 +39,15 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
         ("pg_indexes_size", 1..=1),
     ] {
         let catalog = catalog.clone();
-        let counted = name != "pg_indexes_size";
-        made.push(
+        let includes_rows = name != "pg_indexes_size";
+        scalars.push(
             Scalar::new(name, arity, SqlType::Int8, move |call, args| {
                 let Some((table, fragment)) = resolve_table(&catalog, &args[0])? else { return Ok(Value::Int8(0)) };
                 let hooks = super::session::hooks(call)?;
                 let bytes: u64 = table
                     .fragments
                     .iter()
-                    .filter(|f| counted && fragment.is_none_or(|id| id == f.id))
+                    .filter(|f| includes_rows && fragment.is_none_or(|id| id == f.id))
                     .map(|f| hooks.fragment_bytes(table, f.id))
                     .sum();
                 Ok(Value::Int8(i64::try_from(bytes).unwrap_or(i64::MAX)))
@@ -57,7 +57,7 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
     }
     for name in ["pg_database_size", "pg_tablespace_size"] {
         let catalog = catalog.clone();
-        made.push(
+        scalars.push(
             Scalar::new(name, 1..=1, SqlType::Int8, move |call, args| {
                 let hooks = super::session::hooks(call)?;
                 let site = catalog.sites.values().find(|s| match &args[0] {
@@ -65,14 +65,15 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
                     oid => i64::from(s.id.0) == integer(oid),
                 });
                 // Data allocated to a replica group is stored on its members.
-                let is_there =
-                    |at: &SiteId| site.is_some_and(|s| s.id == *at || catalog.storage_sites(*at).contains(&s.id));
-                let everywhere = name == "pg_database_size";
+                let is_on_site = |site_id: &SiteId| {
+                    site.is_some_and(|s| s.id == *site_id || catalog.storage_sites(*site_id).contains(&s.id))
+                };
+                let includes_all_sites = name == "pg_database_size";
                 let bytes: u64 = catalog
                     .tables
                     .values()
                     .flat_map(|t| t.fragments.iter().map(move |f| (t, f)))
-                    .filter(|(_, f)| everywhere || f.replicas.iter().any(is_there))
+                    .filter(|(_, f)| includes_all_sites || f.replicas.iter().any(is_on_site))
                     .map(|(t, f)| hooks.fragment_bytes(t, f.id))
                     .sum();
                 Ok(Value::Int8(i64::try_from(bytes).unwrap_or(i64::MAX)))
@@ -82,7 +83,7 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
     }
     let ancestors = catalog.clone();
     let oids = SqlType::Array(Box::new(SqlType::Int8));
-    made.push(
+    scalars.push(
         Scalar::new("atoll_partition_ancestors", 1..=1, oids, move |_, args| {
             let oid = match &args[0] {
                 Value::Text(name) => relation_oid(&ancestors, name)?,
@@ -90,13 +91,13 @@ fn sizes(catalog: &Arc<Catalog>) -> Vec<Scalar> {
             };
             Ok(Value::Array(match resolve_table(&ancestors, &Value::Int8(oid))? {
                 Some((table, Some(_))) => vec![Value::Int8(oid), Value::Int8(i64::from(table.id.0))],
-                Some((table, None)) if def::is_declared(&ancestors, table) => vec![Value::Int8(oid)],
+                Some((table, None)) if def::has_declared_fragments(&ancestors, table) => vec![Value::Int8(oid)],
                 _ => vec![],
             }))
         })
         .stable(),
     );
-    made
+    scalars
 }
 
 /// Defines a stable function that reads the catalog.
@@ -115,7 +116,7 @@ fn optional(value: Option<String>) -> Value {
     value.map_or(Value::Null, Value::Text)
 }
 
-fn by_oid(catalog: &Arc<Catalog>) -> Vec<Scalar> {
+fn oid_lookup_functions(catalog: &Arc<Catalog>) -> Vec<Scalar> {
     let regclass = |types: &[SqlType]| {
         Ok(if matches!(types.first(), Some(SqlType::Int2 | SqlType::Int4 | SqlType::Int8)) {
             SqlType::Text
@@ -141,29 +142,29 @@ fn by_oid(catalog: &Arc<Catalog>) -> Vec<Scalar> {
             Ok(Value::Text(relation_name(catalog, oid)))
         }),
         catalog_function(catalog, "atoll_regrole_oid", 1..=1, SqlType::Int8, |catalog, args| match &args[0] {
-            Value::Text(name) => Ok(Value::Int8(def::role_oid(catalog, &last_name(name)))),
+            Value::Text(name) => Ok(Value::Int8(def::role_oid(catalog, &unqualified_name(name)))),
             oid => Ok(Value::Int8(integer(oid))),
         }),
         catalog_function(catalog, "atoll_regrole_text", 1..=1, SqlType::Text, |catalog, args| match &args[0] {
-            Value::Text(name) => Ok(Value::Text(last_name(name))),
-            oid => Ok(Value::Text(role(catalog, integer(oid)))),
+            Value::Text(name) => Ok(Value::Text(unqualified_name(name))),
+            oid => Ok(Value::Text(role_name(catalog, integer(oid)))),
         }),
         catalog_function(catalog, "to_regclass", 1..=1, SqlType::Int8, |catalog, args| {
-            let plain = last_name(text(&args[0]));
-            Ok(def::oid_of(catalog, &plain)
-                .or_else(|| crate::pg::catalogs::system_oid(&plain))
+            let bare_name = unqualified_name(text(&args[0]));
+            Ok(def::relation_oid_by_name(catalog, &bare_name)
+                .or_else(|| crate::pg::catalogs::system_oid(&bare_name))
                 .map_or(Value::Null, Value::Int8))
         }),
         catalog_function(catalog, "atoll_regrole", 1..=1, SqlType::Int8, |catalog, args| match &args[0] {
-            Value::Text(name) => Ok(Value::Int8(def::role_oid(catalog, &last_name(name)))),
-            oid => Ok(Value::Text(role(catalog, integer(oid)))),
+            Value::Text(name) => Ok(Value::Int8(def::role_oid(catalog, &unqualified_name(name)))),
+            oid => Ok(Value::Text(role_name(catalog, integer(oid)))),
         })
         .returning(regclass),
         catalog_function(catalog, "pg_get_userbyid", 1..=1, SqlType::Text, |catalog, args| {
-            Ok(Value::Text(role(catalog, integer(&args[0]))))
+            Ok(Value::Text(role_name(catalog, integer(&args[0]))))
         }),
         catalog_function(catalog, "pg_get_indexdef", 1..=3, SqlType::Text, |catalog, args| {
-            let Some((table, index)) = def::index_of(catalog, integer(&args[0])) else { return Ok(Value::Null) };
+            let Some((table, index)) = def::index_by_oid(catalog, integer(&args[0])) else { return Ok(Value::Null) };
             if let Some(column) = args.get(1).map(integer).filter(|c| *c > 0) {
                 let columns = index.map_or(&table.key, |i| &i.columns);
                 let id = usize::try_from(column - 1).ok().and_then(|c| columns.get(c));
@@ -176,8 +177,8 @@ fn by_oid(catalog: &Arc<Catalog>) -> Vec<Scalar> {
         catalog_function(catalog, "pg_get_constraintdef", 1..=2, SqlType::Text, |catalog, args| {
             let oid = integer(&args[0]);
             for table in catalog.tables.values() {
-                for (at, constraint) in def::constraints(table).iter().enumerate() {
-                    if def::constraint_oid(table, at) == oid {
+                for (constraint_index, constraint) in def::constraints(table).iter().enumerate() {
+                    if def::constraint_oid(table, constraint_index) == oid {
                         let pretty = args.get(1) == Some(&Value::Bool(true));
                         return Ok(Value::Text(def::constraint_definition(catalog, table, constraint, pretty)));
                     }
@@ -187,7 +188,7 @@ fn by_oid(catalog: &Arc<Catalog>) -> Vec<Scalar> {
         }),
         catalog_function(catalog, "pg_get_viewdef", 1..=2, SqlType::Text, |catalog, args| {
             let view = match &args[0] {
-                Value::Text(name) => catalog.view(&last_name(name)),
+                Value::Text(name) => catalog.view(&unqualified_name(name)),
                 oid => u32::try_from(integer(oid)).ok().and_then(|id| catalog.views.get(&RelationId(id))),
             };
             Ok(optional(view.map(|v| format!(" {};", v.query))))
@@ -195,11 +196,11 @@ fn by_oid(catalog: &Arc<Catalog>) -> Vec<Scalar> {
         catalog_function(catalog, "pg_get_partkeydef", 1..=1, SqlType::Text, |catalog, args| {
             let table = u32::try_from(integer(&args[0])).ok().and_then(|id| catalog.tables.get(&RelationId(id)));
             // As in `pg_class.relkind`, a table without explicitly declared fragments is shown as an ordinary table.
-            let partitioned = table.filter(|t| def::is_declared(catalog, t));
+            let partitioned = table.filter(|t| def::has_declared_fragments(catalog, t));
             Ok(optional(partitioned.and_then(|t| def::partition_key(t))))
         }),
         catalog_function(catalog, "pg_get_serial_sequence", 2..=2, SqlType::Text, |catalog, args| {
-            let table = catalog.table(&last_name(text(&args[0])));
+            let table = catalog.table(&unqualified_name(text(&args[0])));
             let sequence = table.and_then(|t| {
                 let column = t.columns.iter().find(|c| c.name == text(&args[1]))?;
                 catalog.sequences.values().find(|s| s.owned_by == Some((t.id, column.id)))
@@ -214,9 +215,9 @@ pub(super) fn relation_oid(catalog: &Catalog, name: &str) -> Result<i64> {
     if let Ok(oid) = name.parse() {
         return Ok(oid);
     }
-    let plain = last_name(name);
-    def::oid_of(catalog, &plain)
-        .or_else(|| crate::pg::catalogs::system_oid(&plain))
+    let bare_name = unqualified_name(name);
+    def::relation_oid_by_name(catalog, &bare_name)
+        .or_else(|| crate::pg::catalogs::system_oid(&bare_name))
         .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("relation \"{name}\" does not exist")))
 }
 
@@ -225,7 +226,7 @@ fn relation_name(catalog: &Catalog, oid: i64) -> String {
     if oid == 0 {
         return "-".into();
     }
-    def::relation_of(catalog, oid)
+    def::relation_name_by_oid(catalog, oid)
         .map(|name| def::quote_ident(&name))
         .or_else(|| crate::pg::catalogs::system_name(oid).map(str::to_owned))
         .unwrap_or_else(|| oid.to_string())
@@ -235,12 +236,12 @@ fn type_oid(name: &str) -> Result<i64> {
     if let Ok(oid) = name.parse() {
         return Ok(oid);
     }
-    let plain = last_name(name);
-    match plain.as_str() {
+    let bare_name = unqualified_name(name);
+    match bare_name.as_str() {
         "oid" => Ok(26),
         "name" => Ok(19),
         "regclass" => Ok(2205),
-        _ => SqlType::parse(&plain)
+        _ => SqlType::parse(&bare_name)
             .map(|t| i64::from(t.pg_oid()))
             .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("type \"{name}\" does not exist"))),
     }
@@ -259,10 +260,10 @@ const SCHEMAS: [(&str, i64); 4] = [
 ];
 
 fn schema_oid(name: &str) -> Result<i64> {
-    let plain = last_name(name);
+    let bare_name = unqualified_name(name);
     SCHEMAS
         .iter()
-        .find(|(n, _)| *n == plain)
+        .find(|(n, _)| *n == bare_name)
         .map(|(_, oid)| *oid)
         .ok_or_else(|| Error::new(ErrorKind::InvalidSchema, format!("schema \"{name}\" does not exist")))
 }
@@ -272,7 +273,7 @@ fn schema_name(oid: i64) -> String {
 }
 
 /// Defines the pair of functions for `::reg…::oid` and `::reg…::text`.
-fn object(
+fn reg_type_functions(
     oid: &'static str,
     name: &'static str,
     find: fn(&str) -> Result<i64>,
@@ -293,7 +294,7 @@ fn object(
     ]
 }
 
-fn role(catalog: &Catalog, oid: i64) -> String {
+fn role_name(catalog: &Catalog, oid: i64) -> String {
     catalog
         .roles
         .keys()
@@ -302,7 +303,7 @@ fn role(catalog: &Catalog, oid: i64) -> String {
         .unwrap_or_else(|| format!("unknown (OID={oid})"))
 }
 
-fn plain() -> Vec<Scalar> {
+fn catalog_independent_functions() -> Vec<Scalar> {
     let yes =
         |name: &'static str, arity| Scalar::new(name, arity, SqlType::Bool, |_, _| Ok(Value::Bool(true))).stable();
     let no =
@@ -376,14 +377,14 @@ fn plain() -> Vec<Scalar> {
         // Functions have no OIDs in Atoll. The catalogs reference only the I/O functions of types.
         Scalar::new("atoll_regproc", 1..=1, SqlType::Text, |_, args| match &args[0] {
             Value::Text(name) => {
-                let plain = last_name(name);
+                let bare_name = unqualified_name(name);
                 let of_type = |suffix: &str| {
-                    plain
+                    bare_name
                         .strip_suffix(suffix)
                         .is_some_and(|ty| ty.trim_end_matches('_') == "array" || SqlType::parse(ty).is_some())
                 };
-                if plain == "-" || ["in", "out", "recv", "send"].into_iter().any(of_type) {
-                    return Ok(Value::Text(plain));
+                if bare_name == "-" || ["in", "out", "recv", "send"].into_iter().any(of_type) {
+                    return Ok(Value::Text(bare_name));
                 }
                 Err(Error::new(ErrorKind::UndefinedFunction, format!("function \"{name}\" does not exist")))
             }
@@ -397,8 +398,8 @@ fn plain() -> Vec<Scalar> {
         Scalar::new("to_regtype", 1..=1, SqlType::Int8, |_, args| {
             Ok(type_oid(text(&args[0])).map_or(Value::Null, Value::Int8))
         }),
-        Scalar::new("array_lower", 2..=2, SqlType::Int4, |_, args| Ok(bound(args, |_| 1))),
-        Scalar::new("array_upper", 2..=2, SqlType::Int4, |_, args| Ok(bound(args, |n| n))),
+        Scalar::new("array_lower", 2..=2, SqlType::Int4, |_, args| Ok(array_bound(args, |_| 1))),
+        Scalar::new("array_upper", 2..=2, SqlType::Int4, |_, args| Ok(array_bound(args, |n| n))),
         Scalar::new("like_escape", 2..=2, SqlType::Text, |_, args| like_escape(text(&args[0]), text(&args[1]))),
         Scalar::new("getdatabaseencoding", 0..=0, SqlType::Text, |_, _| Ok(Value::Text("UTF8".into()))),
         Scalar::new("has_parameter_privilege", 2..=3, SqlType::Bool, |_, _| Ok(Value::Bool(true))),
@@ -415,7 +416,7 @@ fn plain() -> Vec<Scalar> {
                 }
                 other => integer(other),
             };
-            Ok(Value::Text(pretty(bytes)))
+            Ok(Value::Text(format_size_pretty(bytes)))
         }),
         Scalar::new("pg_typeof", 1..=1, SqlType::Text, |call, _| {
             Ok(Value::Text(
@@ -425,9 +426,9 @@ fn plain() -> Vec<Scalar> {
         .with_nulls(),
         Scalar::new("quote_ident", 1..=1, SqlType::Text, |_, args| Ok(Value::Text(def::quote_ident(text(&args[0]))))),
         Scalar::new("quote_literal", 1..=1, SqlType::Text, |call, args| {
-            let shown = super::scalar::format_value(&call.types[0], &args[0], call.zone());
-            let escaped = shown.replace('\'', "''");
-            Ok(Value::Text(if shown.contains('\\') {
+            let value_text = super::scalar::format_value(&call.types[0], &args[0], call.zone());
+            let escaped = value_text.replace('\'', "''");
+            Ok(Value::Text(if value_text.contains('\\') {
                 format!("E'{}'", escaped.replace('\\', "\\\\"))
             } else {
                 format!("'{escaped}'")
@@ -437,10 +438,10 @@ fn plain() -> Vec<Scalar> {
 }
 
 /// Returns a bound of an array's first dimension. Returns NULL for other dimensions and for an empty array.
-fn bound(args: &[Value], of: fn(usize) -> usize) -> Value {
+fn array_bound(args: &[Value], bound_of_length: fn(usize) -> usize) -> Value {
     match (&args[0], integer(&args[1])) {
         (Value::Array(items), 1) if !items.is_empty() => {
-            i32::try_from(of(items.len())).map_or(Value::Null, Value::Int4)
+            i32::try_from(bound_of_length(items.len())).map_or(Value::Null, Value::Int4)
         }
         _ => Value::Null,
     }
@@ -454,24 +455,24 @@ fn like_escape(pattern: &str, escape: &str) -> Result<Value> {
         return Err(Error::new(ErrorKind::InvalidParameterValue, "invalid escape string")
             .hint("Escape string must be empty or one character."));
     }
-    let mut made = String::with_capacity(pattern.len());
+    let mut converted = String::with_capacity(pattern.len());
     let mut rest = pattern.chars();
     while let Some(c) = rest.next() {
         if Some(c) == escape {
-            made.push('\\');
-            made.extend(rest.next());
+            converted.push('\\');
+            converted.extend(rest.next());
         } else {
             if c == '\\' {
-                made.push('\\');
+                converted.push('\\');
             }
-            made.push(c);
+            converted.push(c);
         }
     }
-    Ok(Value::Text(made))
+    Ok(Value::Text(converted))
 }
 
 /// Implements `pg_size_pretty`. Switches to the next unit at ten times that unit, and rounds half up.
-fn pretty(bytes: i64) -> String {
+fn format_size_pretty(bytes: i64) -> String {
     const UNITS: [&str; 6] = ["bytes", "kB", "MB", "GB", "TB", "PB"];
     let mut size = i128::from(bytes);
     let mut unit = 0;

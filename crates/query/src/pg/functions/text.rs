@@ -180,8 +180,8 @@ pub(super) fn functions() -> Vec<Scalar> {
             }
             _ => Err(Error::new(ErrorKind::UndefinedFunction, "function length() does not exist")),
         }),
-        bytes("octet_length", 1),
-        bytes("bit_length", 8),
+        byte_length_function("octet_length", 1),
+        byte_length_function("bit_length", 8),
         // ARRAY(SELECT …) over no rows yields an empty array.
         Scalar::new("atoll_or_empty", 1..=1, SqlType::Text, |_, args| {
             Ok(if args[0].is_null() { Value::Array(vec![]) } else { args[0].clone() })
@@ -198,8 +198,8 @@ pub(super) fn functions() -> Vec<Scalar> {
             Ok(SqlType::Array(Box::new(types.first().map_or(SqlType::Text, SqlType::without_second_digits))))
         }),
         Scalar::new("to_number", 2..=2, SqlType::Numeric(None), |_, args| {
-            let Some(plain) = super::to_number::read(text(&args[0]), text(&args[1]))? else { return Ok(Value::Null) };
-            let (unscaled, scale) = atoll_model::text::parse_numeric(&plain, None)?;
+            let Some(literal) = super::to_number::read(text(&args[0]), text(&args[1]))? else { return Ok(Value::Null) };
+            let (unscaled, scale) = atoll_model::text::parse_numeric(&literal, None)?;
             atoll_model::text::rescale(unscaled, scale, atoll_model::UNCONSTRAINED_SCALE)
                 .map(|v| Value::Numeric(v, atoll_model::UNCONSTRAINED_SCALE))
                 .ok_or_else(|| Error::new(ErrorKind::NumericOutOfRange, "value out of range"))
@@ -242,7 +242,7 @@ pub(super) fn functions() -> Vec<Scalar> {
                 .iter()
                 .enumerate()
                 .skip(skip)
-                .find(|(_, v)| same(v, &args[1]))
+                .find(|(_, v)| is_not_distinct(v, &args[1]))
                 .and_then(|(i, _)| i32::try_from(i + 1).ok())
                 .map_or(Value::Null, Value::Int4))
         })
@@ -251,7 +251,7 @@ pub(super) fn functions() -> Vec<Scalar> {
 }
 
 /// Defines a function that returns the byte length of a text or bytea value, multiplied by `unit`.
-fn bytes(name: &'static str, unit: usize) -> Scalar {
+fn byte_length_function(name: &'static str, unit: usize) -> Scalar {
     Scalar::new(name, 1..=1, SqlType::Int4, move |_, args| {
         let n = match &args[0] {
             Value::Bytea(bytes) => bytes.len(),
@@ -272,9 +272,9 @@ fn encode(bytes: &[u8], encoding: &str) -> Result<String> {
         "hex" => Ok(bytes.iter().map(|b| format!("{b:02x}")).collect()),
         "base64" => {
             let mut out = String::new();
-            for (at, chunk) in bytes.chunks(3).enumerate() {
+            for (chunk_index, chunk) in bytes.chunks(3).enumerate() {
                 // Wrap lines at 76 characters, as in MIME.
-                if at > 0 && at % 19 == 0 {
+                if chunk_index > 0 && chunk_index % 19 == 0 {
                     out.push('\n');
                 }
                 let n = (u32::from(chunk[0]) << 16)
@@ -330,7 +330,7 @@ fn decode(input: &str, encoding: &str) -> Result<Vec<u8>> {
     }
 }
 
-fn same(a: &Value, b: &Value) -> bool {
+fn is_not_distinct(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Null, Value::Null) => true,
         (Value::Null, _) | (_, Value::Null) => false,
@@ -342,14 +342,14 @@ fn same(a: &Value, b: &Value) -> bool {
 }
 
 fn dimension(array: &Value, dimension: &Value, f: fn(i32) -> i32) -> Result<Value> {
-    let mut here = array;
+    let mut subarray = array;
     for _ in 1..super::scalar::integer(dimension).max(1) {
-        match here {
-            Value::Array(items) if matches!(items.first(), Some(Value::Array(_))) => here = &items[0],
+        match subarray {
+            Value::Array(items) if matches!(items.first(), Some(Value::Array(_))) => subarray = &items[0],
             _ => return Ok(Value::Null),
         }
     }
-    Ok(match here {
+    Ok(match subarray {
         Value::Array(items) if !items.is_empty() && super::scalar::integer(dimension) > 0 => {
             Value::Int4(f(i32::try_from(items.len()).unwrap_or(i32::MAX)))
         }
@@ -358,18 +358,18 @@ fn dimension(array: &Value, dimension: &Value, f: fn(i32) -> i32) -> Result<Valu
 }
 
 fn substring_type(types: &[SqlType]) -> Result<SqlType> {
-    let whole = |t: &SqlType| matches!(t, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
+    let is_integer = |t: &SqlType| matches!(t, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
     match types {
-        [SqlType::Bytea, rest @ ..] if rest.iter().all(whole) => Ok(SqlType::Bytea),
+        [SqlType::Bytea, rest @ ..] if rest.iter().all(is_integer) => Ok(SqlType::Bytea),
         [
             SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Uuid | SqlType::Json | SqlType::Jsonb,
             rest @ ..,
-        ] if rest.iter().all(whole) || matches!(rest, [SqlType::Text | SqlType::Varchar(_)]) => Ok(SqlType::Text),
+        ] if rest.iter().all(is_integer) || matches!(rest, [SqlType::Text | SqlType::Varchar(_)]) => Ok(SqlType::Text),
         _ => {
-            let shown: Vec<String> = types.iter().map(ToString::to_string).collect();
+            let type_names: Vec<String> = types.iter().map(ToString::to_string).collect();
             Err(Error::new(
                 ErrorKind::UndefinedFunction,
-                format!("function pg_catalog.substring({}) does not exist", shown.join(", ")),
+                format!("function pg_catalog.substring({}) does not exist", type_names.join(", ")),
             )
             .hint("No function matches the given name and argument types. You might need to add explicit type casts."))
         }
@@ -382,8 +382,8 @@ fn exact_array(call: &Call<'_>, item: &SqlType, literal: &str) -> Result<Value> 
     let items = parse_array(item, literal, call.zone())?;
     if let SqlType::Numeric(Some((precision, scale))) = item {
         // The type with the same integer digits, and as many fractional digits as fit.
-        let finest = scale.saturating_add_unsigned(38u8.saturating_sub(*precision)).min(38);
-        let exact = parse_array(&SqlType::Numeric(Some((38, finest))), literal, call.zone())?;
+        let max_scale = scale.saturating_add_unsigned(38u8.saturating_sub(*precision)).min(38);
+        let exact = parse_array(&SqlType::Numeric(Some((38, max_scale))), literal, call.zone())?;
         let is_rounded = items.iter().zip(&exact).any(|pair| match pair {
             (Value::Numeric(item, from), Value::Numeric(exact, to)) => rescale(*item, *from, *to) != Some(*exact),
             _ => false,

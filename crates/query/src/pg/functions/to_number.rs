@@ -6,7 +6,7 @@ use atoll_model::{Error, ErrorKind, Result};
 
 /// An element of a number format.
 #[derive(Clone, Copy, PartialEq)]
-enum Pattern {
+enum FormatElement {
     Digit,
     Point,
     Separator,
@@ -25,85 +25,85 @@ enum Pattern {
     Text,
 }
 
-const PATTERNS: [(&str, Pattern); 17] = [
-    ("9", Pattern::Digit),
-    ("0", Pattern::Digit),
-    (".", Pattern::Point),
-    ("D", Pattern::Point),
-    (",", Pattern::Separator),
-    ("G", Pattern::Separator),
-    ("L", Pattern::Currency),
-    ("TH", Pattern::Ordinal),
-    ("MI", Pattern::SignHere("-")),
-    ("PL", Pattern::SignHere("+")),
-    ("SG", Pattern::SignHere("+-")),
-    ("SP", Pattern::Ignored),
-    ("S", Pattern::Sign),
-    ("PR", Pattern::Brackets),
-    ("FM", Pattern::FillMode),
-    ("B", Pattern::Ignored),
-    ("C", Pattern::Ignored),
+const PATTERNS: [(&str, FormatElement); 17] = [
+    ("9", FormatElement::Digit),
+    ("0", FormatElement::Digit),
+    (".", FormatElement::Point),
+    ("D", FormatElement::Point),
+    (",", FormatElement::Separator),
+    ("G", FormatElement::Separator),
+    ("L", FormatElement::Currency),
+    ("TH", FormatElement::Ordinal),
+    ("MI", FormatElement::SignHere("-")),
+    ("PL", FormatElement::SignHere("+")),
+    ("SG", FormatElement::SignHere("+-")),
+    ("SP", FormatElement::Ignored),
+    ("S", FormatElement::Sign),
+    ("PR", FormatElement::Brackets),
+    ("FM", FormatElement::FillMode),
+    ("B", FormatElement::Ignored),
+    ("C", FormatElement::Ignored),
 ];
 
 /// Parses `text` and returns the number as a literal. Returns `None` for an empty format.
 pub(super) fn read(text: &str, format: &str) -> Result<Option<String>> {
     let patterns = patterns(format)?;
-    let mut reader = Reader { rest: text, patterns: &patterns, sign: None, number: String::new() };
+    let mut reader = NumberParser { rest: text, patterns: &patterns, sign: None, number: String::new() };
     patterns.iter().for_each(|pattern| reader.apply(*pattern));
-    let whole = reader.number.split('.').next().unwrap_or_default().trim_start_matches('0');
-    if whole.len() > digits(patterns.iter().take_while(|pattern| **pattern != Pattern::Point)) {
+    let integer_part = reader.number.split('.').next().unwrap_or_default().trim_start_matches('0');
+    if integer_part.len() > digits(patterns.iter().take_while(|pattern| **pattern != FormatElement::Point)) {
         return Err(Error::new(ErrorKind::NumericOutOfRange, "numeric field overflow"));
     }
     let sign = if reader.sign == Some('-') { "-" } else { "" };
     Ok((!format.is_empty()).then(|| format!("{sign}{}", reader.number.trim_end_matches('.'))))
 }
 
-fn patterns(format: &str) -> Result<Vec<Pattern>> {
-    let (mut found, upper) = (vec![], format.to_ascii_uppercase());
+fn patterns(format: &str) -> Result<Vec<FormatElement>> {
+    let (mut result, upper) = (vec![], format.to_ascii_uppercase());
     let mut rest = upper.as_str();
     while let Some(first) = rest.chars().next() {
         if let Some(quoted) = rest.strip_prefix('"').filter(|_| !format.contains('\\')) {
-            let (text, behind) = quoted.split_once('"').unwrap_or((quoted, ""));
-            found.extend(text.chars().map(|_| Pattern::Text));
-            rest = behind;
+            let (text, remainder) = quoted.split_once('"').unwrap_or((quoted, ""));
+            result.extend(text.chars().map(|_| FormatElement::Text));
+            rest = remainder;
             continue;
         }
         if ["V", "RN", "EEEE", "\""].iter().any(|other| rest.starts_with(other)) {
             return Err(Error::unsupported(format!("number format \"{format}\" is not supported")));
         }
-        let known = PATTERNS.iter().find(|(name, _)| rest.starts_with(name));
-        found.push(known.map_or(Pattern::Text, |(_, pattern)| *pattern));
-        rest = &rest[known.map_or(first.len_utf8(), |(name, _)| name.len())..];
+        let matched = PATTERNS.iter().find(|(name, _)| rest.starts_with(name));
+        result.push(matched.map_or(FormatElement::Text, |(_, pattern)| *pattern));
+        rest = &rest[matched.map_or(first.len_utf8(), |(name, _)| name.len())..];
     }
-    Ok(found)
+    Ok(result)
 }
 
-fn digits<'a>(patterns: impl Iterator<Item = &'a Pattern>) -> usize {
-    patterns.filter(|pattern| **pattern == Pattern::Digit).count()
+fn digits<'a>(patterns: impl Iterator<Item = &'a FormatElement>) -> usize {
+    patterns.filter(|pattern| **pattern == FormatElement::Digit).count()
 }
 
-struct Reader<'a> {
+struct NumberParser<'a> {
     rest: &'a str,
-    patterns: &'a [Pattern],
+    patterns: &'a [FormatElement],
     sign: Option<char>,
     /// The digits and decimal point read so far.
     number: String,
 }
 
-impl Reader<'_> {
-    fn apply(&mut self, pattern: Pattern) {
+impl NumberParser<'_> {
+    fn apply(&mut self, pattern: FormatElement) {
         match pattern {
-            Pattern::Digit | Pattern::Point => self.read_position(pattern),
-            Pattern::Separator if !self.has(Pattern::FillMode) => {
+            FormatElement::Digit | FormatElement::Point => self.read_position(pattern),
+            FormatElement::Separator if !self.has(FormatElement::FillMode) => {
                 self.take(|c| c == ',');
             }
-            Pattern::Currency => self.skip_filler(),
-            Pattern::Ordinal if !self.has(Pattern::Point) => (0..2).for_each(|_| self.skip_filler()),
-            Pattern::SignHere(signs) => match self.take(|c| signs.contains(c)) {
+            FormatElement::Currency => self.skip_filler(),
+            FormatElement::Ordinal if !self.has(FormatElement::Point) => (0..2).for_each(|_| self.skip_filler()),
+            FormatElement::SignHere(signs) => match self.take(|c| signs.contains(c)) {
                 None => self.skip_filler(),
                 sign => self.sign = sign,
             },
-            Pattern::Text => {
+            FormatElement::Text => {
                 self.take(|_| true);
             }
             _ => {}
@@ -111,23 +111,25 @@ impl Reader<'_> {
     }
 
     /// Reads one digit position. Both `Digit` and `Point` accept a digit or the decimal point, and an adjacent sign.
-    fn read_position(&mut self, pattern: Pattern) {
+    fn read_position(&mut self, pattern: FormatElement) {
         self.take(|c| c == ' ');
-        if self.sign.is_none() && pattern == Pattern::Digit && !self.has_digits() {
-            let has_brackets = self.has(Pattern::Brackets);
+        if self.sign.is_none() && pattern == FormatElement::Digit && !self.has_digits() {
+            let has_brackets = self.has(FormatElement::Brackets);
             self.sign = self.take(|c| is_sign(c) || (has_brackets && c == '<')).map(|c| if c == '+' { c } else { '-' });
         }
         let Some(c) = self.take(|_| true) else { return };
         let decimals = self.number.split_once('.').map(|(_, decimals)| decimals.len());
-        let is_full = decimals == Some(digits(self.patterns.iter().skip_while(|pattern| **pattern != Pattern::Point)));
-        let counts = (c.is_ascii_digit() && !is_full) || (c == '.' && decimals.is_none() && self.has(Pattern::Point));
-        self.number.extend(counts.then_some(c));
+        let is_full =
+            decimals == Some(digits(self.patterns.iter().skip_while(|pattern| **pattern != FormatElement::Point)));
+        let is_significant =
+            (c.is_ascii_digit() && !is_full) || (c == '.' && decimals.is_none() && self.has(FormatElement::Point));
+        self.number.extend(is_significant.then_some(c));
         if self.sign.is_some() || !self.has_digits() {
             return;
         }
-        if self.has(Pattern::Sign) {
-            self.sign = self.take(|c| counts && is_sign(c));
-        } else if self.patterns.iter().any(|pattern| matches!(pattern, Pattern::SignHere(_))) {
+        if self.has(FormatElement::Sign) {
+            self.sign = self.take(|c| is_significant && is_sign(c));
+        } else if self.patterns.iter().any(|pattern| matches!(pattern, FormatElement::SignHere(_))) {
             self.sign = is_sign(c).then_some(c);
         }
     }
@@ -143,7 +145,7 @@ impl Reader<'_> {
         Some(c)
     }
 
-    fn has(&self, pattern: Pattern) -> bool {
+    fn has(&self, pattern: FormatElement) -> bool {
         self.patterns.contains(&pattern)
     }
 
@@ -175,8 +177,8 @@ mod tests {
             ("1234", "99.9", Err(ErrorKind::NumericOutOfRange)),
             ("125", "9V99", Err(ErrorKind::NotSupported)),
         ] {
-            let found = read(text, format).map_err(|error| error.kind());
-            assert_eq!(found, expected.map(|number| number.map(str::to_owned)), "{text} by {format}");
+            let result = read(text, format).map_err(|error| error.kind());
+            assert_eq!(result, expected.map(|number| number.map(str::to_owned)), "{text} by {format}");
         }
     }
 }

@@ -183,7 +183,7 @@ impl AnalyzerRule for VectorArrays {
 
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         plan.transform_up_with_subqueries(|node| {
-            let schema = expressions::inputs(&node);
+            let schema = expressions::input_schema(&node);
             if !schema.fields().iter().any(|f| is_vector(f)) {
                 return Ok(Transformed::no(node));
             }

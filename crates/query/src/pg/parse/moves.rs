@@ -38,7 +38,7 @@ fn wait(p: &mut Parser<'_>) -> Parsed<bool> {
 /// `REBALANCE [WITH (wait = true | false)]`
 pub(super) fn rebalance(p: &mut Parser<'_>) -> Parsed<Statement> {
     skip(p, 1);
-    Ok(Statement::Rebalance(RebalanceRequest { leaving: None, remove: false, wait: wait(p)? }))
+    Ok(Statement::Rebalance(RebalanceRequest { drained_node: None, remove: false, wait: wait(p)? }))
 }
 
 /// `ADD NODE 'host:port'`, `{ DRAIN | REMOVE } NODE number [WITH (wait = true | false)]`
@@ -48,8 +48,8 @@ pub(super) fn node(p: &mut Parser<'_>, verb: &str) -> Parsed<Statement> {
         return Ok(Statement::AddNode(p.parse_literal_string()?));
     }
     let Ok(number) = u16::try_from(p.parse_literal_uint()?) else { return refused("a node's number is below 65536") };
-    let (leaving, remove) = (Some(NodeId(number)), verb == "REMOVE");
-    Ok(Statement::Rebalance(RebalanceRequest { leaving, remove, wait: wait(p)? }))
+    let (drained_node, remove) = (Some(NodeId(number)), verb == "REMOVE");
+    Ok(Statement::Rebalance(RebalanceRequest { drained_node, remove, wait: wait(p)? }))
 }
 
 /// `CANCEL MOVE OF FRAGMENT fragment [OF table]`

@@ -58,7 +58,7 @@ fn fragments_move() {
         Statement::AddNode(address) => format!("add {address}"),
         Statement::Rebalance(order) => {
             let verb = if order.remove { "remove" } else { "rebalance" };
-            format!("{verb} without {:?}, {}", order.leaving.map(|node| node.0), order.wait)
+            format!("{verb} without {:?}, {}", order.drained_node.map(|node| node.0), order.wait)
         }
         other => panic!("{sql}: {other:?}"),
     };

@@ -55,14 +55,14 @@ impl ScalarUDFImpl for Average {
         let (sum, count) = (sum.to_array(args.number_rows)?, count.to_array(args.number_rows)?);
         let counts = count.as_primitive::<Int64Type>();
         let ty = args.return_type();
-        let counted = |at: usize| (!counts.is_null(at) && counts.value(at) != 0).then(|| counts.value(at));
+        let nonzero_count = |row: usize| (!counts.is_null(row) && counts.value(row) != 0).then(|| counts.value(row));
         let averages: ArrayRef = match (sum.data_type(), ty) {
             (DataType::Decimal128(_, from), DataType::Decimal128(precision, scale)) => {
                 let sums = sum.as_primitive::<Decimal128Type>();
                 let factor = 10i128.pow(u32::from((scale - from).unsigned_abs()));
-                let one = |at: usize| -> Result<Option<i128>> {
-                    let Some(count) = counted(at).filter(|_| !sums.is_null(at)) else { return Ok(None) };
-                    let scaled = sums.value(at).checked_mul(factor);
+                let average_of_row = |row: usize| -> Result<Option<i128>> {
+                    let Some(count) = nonzero_count(row).filter(|_| !sums.is_null(row)) else { return Ok(None) };
+                    let scaled = sums.value(row).checked_mul(factor);
                     let scaled = scaled.ok_or_else(|| {
                         external(Error::new(
                             ErrorKind::NumericOutOfRange,
@@ -71,13 +71,14 @@ impl ScalarUDFImpl for Average {
                     })?;
                     Ok(Some(scaled / i128::from(count)))
                 };
-                let values = (0..sums.len()).map(one).collect::<Result<Vec<_>>>()?;
+                let values = (0..sums.len()).map(average_of_row).collect::<Result<Vec<_>>>()?;
                 Arc::new(Decimal128Array::from(values).with_precision_and_scale(*precision, *scale)?)
             }
             _ => {
                 let sums = sum.as_primitive::<Float64Type>();
-                let one = |at: usize| counted(at).filter(|_| !sums.is_null(at)).map(|n| sums.value(at) / n as f64);
-                Arc::new((0..sums.len()).map(one).collect::<Float64Array>())
+                let average_of_row =
+                    |row: usize| nonzero_count(row).filter(|_| !sums.is_null(row)).map(|n| sums.value(row) / n as f64);
+                Arc::new((0..sums.len()).map(average_of_row).collect::<Float64Array>())
             }
         };
         Ok(ColumnarValue::Array(averages))

@@ -33,16 +33,16 @@ impl QueryBlock {
             LogicalPlan::SubqueryAlias(alias) => Self::from_plan(&alias.input),
             LogicalPlan::Filter(filter) => Self::from_plan(&filter.input)?.filter(filter),
             LogicalPlan::Projection(projection) => {
-                let below = Self::from_plan(&projection.input)?;
-                let scope = Scope { schema: projection.input.schema(), columns: &below.columns };
+                let input_block = Self::from_plan(&projection.input)?;
+                let scope = Scope { schema: projection.input.schema(), columns: &input_block.columns };
                 let columns = projection.expr.iter().map(|e| scope.expr(e)).collect::<Result<Vec<_>, _>>()?;
-                Ok(QueryBlock { columns, ..below })
+                Ok(QueryBlock { columns, ..input_block })
             }
             LogicalPlan::Aggregate(aggregate) => Self::from_plan(&aggregate.input)?.aggregate(aggregate),
             LogicalPlan::Distinct(Distinct::All(input)) => {
-                let below = Self::from_plan(input)?;
-                let groups = below.columns.clone();
-                below.group(groups)
+                let input_block = Self::from_plan(input)?;
+                let groups = input_block.columns.clone();
+                input_block.group(groups)
             }
             LogicalPlan::Window(window) => Self::from_plan(&window.input)?.window(window),
             LogicalPlan::Join(join) => Self::from_plan(&join.left)?.join(Self::from_plan(&join.right)?, join),
@@ -59,7 +59,7 @@ impl QueryBlock {
             Some(projection) => projection.iter().map(|i| table.visible[*i]).collect(),
             None => table.visible.to_vec(),
         };
-        let mut ids = fragments.iter().map(|at| table.table.fragments[*at].id);
+        let mut ids = fragments.iter().map(|fragment_index| table.table.fragments[*fragment_index].id);
         let fragment = ids.next().ok_or("scan without fragments")?;
         let replica = Replica { site, fragment, table: table.table.clone() };
         let column =
@@ -68,7 +68,7 @@ impl QueryBlock {
             site,
             columns: columns.into_iter().map(column).collect(),
             query: SiteQuery {
-                sources: vec![Source { replica, beside: ids.collect(), join: SourceJoin::First }],
+                sources: vec![Source { replica, extra_fragments: ids.collect(), join: SourceJoin::First }],
                 filter: vec![],
                 group: None,
                 having: vec![],
@@ -81,12 +81,12 @@ impl QueryBlock {
         })
     }
 
-    fn grouped(&self) -> bool {
+    fn is_grouped(&self) -> bool {
         self.query.group.is_some()
     }
 
     /// Returns true if a column contains a window function, whose value would change if rows were removed.
-    fn windowed(&self) -> bool {
+    fn has_window_function(&self) -> bool {
         self.columns.iter().any(SiteExpr::has_window)
     }
 
@@ -102,11 +102,11 @@ impl QueryBlock {
     /// # Errors
     /// Returns the reason why the site cannot evaluate the condition. The block is then unchanged.
     pub(super) fn add_condition(&mut self, schema: &DFSchema, condition: &Expr) -> Result<(), Reason> {
-        if self.windowed() {
+        if self.has_window_function() {
             return Err("filter on the result of a window function".into());
         }
         let condition = Scope { schema, columns: &self.columns }.expr(condition)?;
-        let grouped = self.grouped();
+        let grouped = self.is_grouped();
         if grouped { &mut self.query.having } else { &mut self.query.filter }.push(condition);
         Ok(())
     }
@@ -121,7 +121,7 @@ impl QueryBlock {
     }
 
     fn group(mut self, groups: Vec<SiteExpr>) -> Result<QueryBlock, Reason> {
-        if self.grouped() || self.windowed() {
+        if self.is_grouped() || self.has_window_function() {
             return Err("aggregation over the result of an aggregate or window function".into());
         }
         for key in &groups {
@@ -135,7 +135,7 @@ impl QueryBlock {
     }
 
     fn window(mut self, window: &Window) -> Result<QueryBlock, Reason> {
-        if self.grouped() {
+        if self.is_grouped() {
             return Err("window function over the result of an aggregate".into());
         }
         let scope = Scope { schema: window.input.schema(), columns: &self.columns };
@@ -153,10 +153,10 @@ impl QueryBlock {
         if self.site != right.site {
             return Err("join across sites".into());
         }
-        if self.grouped() || right.grouped() {
+        if self.is_grouped() || right.is_grouped() {
             return Err("join with the result of an aggregate".into());
         }
-        if self.windowed() || right.windowed() {
+        if self.has_window_function() || right.has_window_function() {
             return Err("join with the result of a window function".into());
         }
         if join.null_equality != NullEquality::NullEqualsNothing {
@@ -189,8 +189,9 @@ impl QueryBlock {
                 }
             }
             JoinType::Left => {
-                let plain = columns[self.columns.len()..].iter().all(|c| matches!(c, SiteExpr::Column { .. }));
-                if right.query.sources.len() > 1 || !plain {
+                let has_only_plain_columns =
+                    columns[self.columns.len()..].iter().all(|c| matches!(c, SiteExpr::Column { .. }));
+                if right.query.sources.len() > 1 || !has_only_plain_columns {
                     return Err("outer join whose nullable side is not a plain table".into());
                 }
                 on.extend(right.query.filter.iter().map(shifted));
@@ -228,7 +229,7 @@ impl QueryBlock {
     }
 
     /// Returns the inputs for row estimation: the sources, whether there is a filter, the limit, and the grouping keys.
-    pub(super) fn shape(&self) -> (&[Source], bool, Option<u64>, &Option<Vec<SiteExpr>>) {
+    pub(super) fn estimation_inputs(&self) -> (&[Source], bool, Option<u64>, &Option<Vec<SiteExpr>>) {
         (&self.query.sources, !self.query.filter.is_empty(), self.query.limit, &self.query.group)
     }
 
@@ -236,8 +237,8 @@ impl QueryBlock {
     /// output column.
     pub(super) fn order_columns(&self) -> Option<Vec<(usize, bool, bool)>> {
         let column = |key: &SortKey| {
-            let at = self.columns.iter().position(|c| *c == key.expr)?;
-            Some((at, key.descending, key.nulls_first))
+            let column_index = self.columns.iter().position(|c| *c == key.expr)?;
+            Some((column_index, key.descending, key.nulls_first))
         };
         self.query.order.iter().map(column).collect()
     }
@@ -247,12 +248,12 @@ impl QueryBlock {
     /// # Errors
     /// Returns a `Reason` if a column's type cannot be determined.
     pub(super) fn finish(mut self, schema: &DFSchema) -> Result<SiteQuery, Reason> {
-        for (at, (expr, field)) in self.columns.into_iter().zip(schema.fields()).enumerate() {
+        for (column_index, (expr, field)) in self.columns.into_iter().zip(schema.fields()).enumerate() {
             let ty = match &expr {
                 SiteExpr::Column { ty, .. } => ty.clone(),
                 _ => SqlType::of_field(field).ok_or_else(|| format!("value of type {}", field.data_type()))?,
             };
-            self.query.outputs.push(Output { expr, name: format!("c{at}"), ty, nullable: true });
+            self.query.outputs.push(Output { expr, name: format!("c{column_index}"), ty, nullable: true });
         }
         Ok(self.query)
     }
@@ -260,42 +261,42 @@ impl QueryBlock {
 
 /// Adds `shift` to the source indexes in an expression, for sources that are appended after others.
 fn shift_sources(expr: &SiteExpr, shift: usize) -> SiteExpr {
-    let one = |e: &SiteExpr| Box::new(shift_sources(e, shift));
-    let all = |list: &[SiteExpr]| list.iter().map(|e| shift_sources(e, shift)).collect::<Vec<_>>();
+    let shift_boxed = |e: &SiteExpr| Box::new(shift_sources(e, shift));
+    let shift_all = |list: &[SiteExpr]| list.iter().map(|e| shift_sources(e, shift)).collect::<Vec<_>>();
     match expr {
         SiteExpr::Column { source, position, ty } => {
             SiteExpr::Column { source: source + shift, position: *position, ty: ty.clone() }
         }
         SiteExpr::Value(..) => expr.clone(),
-        SiteExpr::Compare(op, a, b) => SiteExpr::Compare(*op, one(a), one(b)),
-        SiteExpr::And(list) => SiteExpr::And(all(list)),
-        SiteExpr::Or(list) => SiteExpr::Or(all(list)),
-        SiteExpr::Not(e) => SiteExpr::Not(one(e)),
-        SiteExpr::IsNull(e) => SiteExpr::IsNull(one(e)),
-        SiteExpr::In(e, list) => SiteExpr::In(one(e), all(list)),
-        SiteExpr::Like(a, b) => SiteExpr::Like(one(a), one(b)),
-        SiteExpr::Arithmetic(op, a, b, ty) => SiteExpr::Arithmetic(*op, one(a), one(b), ty.clone()),
+        SiteExpr::Compare(op, a, b) => SiteExpr::Compare(*op, shift_boxed(a), shift_boxed(b)),
+        SiteExpr::And(list) => SiteExpr::And(shift_all(list)),
+        SiteExpr::Or(list) => SiteExpr::Or(shift_all(list)),
+        SiteExpr::Not(e) => SiteExpr::Not(shift_boxed(e)),
+        SiteExpr::IsNull(e) => SiteExpr::IsNull(shift_boxed(e)),
+        SiteExpr::In(e, list) => SiteExpr::In(shift_boxed(e), shift_all(list)),
+        SiteExpr::Like(a, b) => SiteExpr::Like(shift_boxed(a), shift_boxed(b)),
+        SiteExpr::Arithmetic(op, a, b, ty) => SiteExpr::Arithmetic(*op, shift_boxed(a), shift_boxed(b), ty.clone()),
         SiteExpr::Case { branches, otherwise, ty } => SiteExpr::Case {
             branches: branches.iter().map(|(a, b)| (shift_sources(a, shift), shift_sources(b, shift))).collect(),
-            otherwise: otherwise.as_deref().map(one),
+            otherwise: otherwise.as_deref().map(shift_boxed),
             ty: ty.clone(),
         },
-        SiteExpr::Coalesce(list, ty) => SiteExpr::Coalesce(all(list), ty.clone()),
-        SiteExpr::Widen(e, ty) => SiteExpr::Widen(one(e), ty.clone()),
+        SiteExpr::Coalesce(list, ty) => SiteExpr::Coalesce(shift_all(list), ty.clone()),
+        SiteExpr::Widen(e, ty) => SiteExpr::Widen(shift_boxed(e), ty.clone()),
         SiteExpr::Aggregate { function, argument, distinct, ty } => SiteExpr::Aggregate {
             function: *function,
-            argument: argument.as_deref().map(one),
+            argument: argument.as_deref().map(shift_boxed),
             distinct: *distinct,
             ty: ty.clone(),
         },
         SiteExpr::Window { function, partition, order, ty } => SiteExpr::Window {
             function: match function {
                 WindowFunction::Aggregate(function, argument) => {
-                    WindowFunction::Aggregate(*function, argument.as_deref().map(one))
+                    WindowFunction::Aggregate(*function, argument.as_deref().map(shift_boxed))
                 }
                 WindowFunction::RowNumber | WindowFunction::Rank | WindowFunction::DenseRank => function.clone(),
             },
-            partition: all(partition),
+            partition: shift_all(partition),
             order: order.iter().map(|key| SortKey { expr: shift_sources(&key.expr, shift), ..*key }).collect(),
             ty: ty.clone(),
         },

@@ -7,7 +7,7 @@ use crate::pg::functions::SUM_FUNCTION;
 use crate::read::access::AccessPath;
 use crate::read::error::{external, map_error};
 use crate::read::predicate;
-use crate::read::scan::{FragmentScanExec, Reader, ScanPart};
+use crate::read::scan::{FragmentScanExec, ScanPart, ScanReader};
 use crate::read::size::estimate_filtered_rows;
 use crate::read::workspace::Workspace;
 use crate::rows;
@@ -62,17 +62,17 @@ fn plan(
 ) -> Result<LogicalPlan> {
     let mut translator = ExprTranslator { sources: &query.sources, computed: vec![] };
     let mut joined: Option<LogicalPlanBuilder> = None;
-    for (at, source) in query.sources.iter().enumerate() {
+    for (index, source) in query.sources.iter().enumerate() {
         let replicas = provider_as_source(Arc::new(ReplicaProvider::new(branch, source, &size)));
-        let scan = LogicalPlanBuilder::scan(source_name(at), replicas, None)?;
+        let scan = LogicalPlanBuilder::scan(source_name(index), replicas, None)?;
         joined = Some(match (joined, &source.join) {
             (None, _) => scan,
-            (Some(before), SourceJoin::First) => before.cross_join(scan.build()?)?,
-            (Some(before), SourceJoin::Inner(on)) => {
-                before.join_on(scan.build()?, JoinType::Inner, translator.translate_all(on)?)?
+            (Some(left_input), SourceJoin::First) => left_input.cross_join(scan.build()?)?,
+            (Some(left_input), SourceJoin::Inner(on)) => {
+                left_input.join_on(scan.build()?, JoinType::Inner, translator.translate_all(on)?)?
             }
-            (Some(before), SourceJoin::Left(on)) => {
-                before.join_on(scan.build()?, JoinType::Left, translator.translate_all(on)?)?
+            (Some(left_input), SourceJoin::Left(on)) => {
+                left_input.join_on(scan.build()?, JoinType::Left, translator.translate_all(on)?)?
             }
         });
     }
@@ -124,22 +124,22 @@ fn filtered(plan: LogicalPlanBuilder, conditions: Vec<Expr>) -> Result<LogicalPl
 
 /// Collects the distinct matching subexpressions from the query's outputs, HAVING and ORDER BY.
 fn collect_matching(query: &SiteQuery, is_match: fn(&SiteExpr) -> bool) -> Vec<SiteExpr> {
-    fn visit(expr: &SiteExpr, is_match: fn(&SiteExpr) -> bool, found: &mut Vec<SiteExpr>) {
+    fn visit(expr: &SiteExpr, is_match: fn(&SiteExpr) -> bool, matches: &mut Vec<SiteExpr>) {
         if !is_match(expr) {
-            expr.children().into_iter().for_each(|part| visit(part, is_match, found));
-        } else if !found.contains(expr) {
-            found.push(expr.clone());
+            expr.children().into_iter().for_each(|part| visit(part, is_match, matches));
+        } else if !matches.contains(expr) {
+            matches.push(expr.clone());
         }
     }
-    let mut all = vec![];
+    let mut matches = vec![];
     let order = query.order.iter().map(|key| &key.expr);
     let exprs = query.outputs.iter().map(|output| &output.expr).chain(&query.having).chain(order);
-    exprs.for_each(|expr| visit(expr, is_match, &mut all));
-    all
+    exprs.for_each(|expr| visit(expr, is_match, &mut matches));
+    matches
 }
 
-fn source_name(at: usize) -> TableReference {
-    TableReference::bare(format!("s{at}"))
+fn source_name(index: usize) -> TableReference {
+    TableReference::bare(format!("s{index}"))
 }
 
 /// Translates site query expressions into expressions over the plan built so far.
@@ -151,13 +151,13 @@ struct ExprTranslator<'a> {
 
 impl ExprTranslator<'_> {
     fn translate_aliased(&self, prefix: &str, exprs: &[SiteExpr]) -> Result<Vec<Expr>> {
-        exprs.iter().enumerate().map(|(at, expr)| Ok(self.expr(expr)?.alias(format!("{prefix} {at}")))).collect()
+        exprs.iter().enumerate().map(|(index, expr)| Ok(self.expr(expr)?.alias(format!("{prefix} {index}")))).collect()
     }
 
     /// Records that the plan now computes the expressions returned by [`ExprTranslator::translate_aliased`].
     fn mark_computed(&mut self, prefix: &str, exprs: &[SiteExpr]) {
-        let column = |at: usize| Expr::Column(Column::new_unqualified(format!("{prefix} {at}")));
-        self.computed.extend(exprs.iter().enumerate().map(|(at, expr)| (expr.clone(), column(at))));
+        let column = |index: usize| Expr::Column(Column::new_unqualified(format!("{prefix} {index}")));
+        self.computed.extend(exprs.iter().enumerate().map(|(index, expr)| (expr.clone(), column(index))));
     }
 
     fn translate_all(&self, exprs: &[SiteExpr]) -> Result<Vec<Expr>> {
@@ -169,8 +169,8 @@ impl ExprTranslator<'_> {
     }
 
     fn expr(&self, expr: &SiteExpr) -> Result<Expr> {
-        if let Some((_, known)) = self.computed.iter().find(|(known, _)| known == expr) {
-            return Ok(known.clone());
+        if let Some((_, cached)) = self.computed.iter().find(|(cached, _)| cached == expr) {
+            return Ok(cached.clone());
         }
         Ok(match expr {
             SiteExpr::Column { source, position, .. } => {
@@ -332,12 +332,12 @@ impl TableProvider for ReplicaProvider {
             return Ok(Arc::new(EmptyExec::new(schema)));
         }
         let part = |(replica, statistics): (&Replica, &FragmentStatistics)| ScanPart {
-            fragment: FragmentRef { table: replica.table.clone(), at: 0 },
+            fragment: FragmentRef { table: replica.table.clone(), position: 0 },
             site: replica.site,
             statistics: *statistics,
         };
         let parts = self.replicas.iter().zip(&self.sizes).map(part).collect();
-        let reader = Reader::Branch(self.branch.clone(), self.replicas.clone());
+        let reader = ScanReader::Branch(self.branch.clone(), self.replicas.clone());
         let batch_size = state.config_options().execution.batch_size.get();
         let scan = FragmentScanExec::new(reader, parts, columns, schema, access, limit, batch_size);
         Ok(Arc::new(scan.with_domains(domains)))

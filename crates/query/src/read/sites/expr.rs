@@ -24,7 +24,7 @@ pub(super) struct Scope<'a> {
 }
 
 /// Returns true if all engines compare values of this type identically.
-pub(super) fn comparable(ty: &SqlType) -> bool {
+pub(super) fn is_comparable(ty: &SqlType) -> bool {
     match ty {
         SqlType::Bool
         | SqlType::Int2
@@ -51,7 +51,7 @@ pub(super) fn comparable(ty: &SqlType) -> bool {
 /// Returns true if all engines group and partition rows identically by this expression.
 pub(super) fn is_key(expr: &SiteExpr) -> bool {
     let float = matches!(expr.ty(), SqlType::Float4 | SqlType::Float8);
-    comparable(&expr.ty()) && !float && !matches!(expr, SiteExpr::Value(..))
+    is_comparable(&expr.ty()) && !float && !matches!(expr, SiteExpr::Value(..))
 }
 
 fn is_number(ty: &SqlType) -> bool {
@@ -76,8 +76,8 @@ impl Scope<'_> {
         Ok(match expr {
             Expr::Alias(alias) => self.expr(&alias.expr)?,
             Expr::Column(column) => {
-                let at = self.schema.index_of_column(column).map_err(|e| e.to_string())?;
-                self.columns[at].clone()
+                let column_index = self.schema.index_of_column(column).map_err(|e| e.to_string())?;
+                self.columns[column_index].clone()
             }
             Expr::Literal(value, metadata) => {
                 let field = metadata.as_ref().map(|m| m.add_to_field(value_field(value)));
@@ -91,13 +91,13 @@ impl Scope<'_> {
                 let value = self.expr(&between.expr)?;
                 let low = compare(Comparison::GreaterOrEqual, value.clone(), self.expr(&between.low)?)?;
                 let high = compare(Comparison::LessOrEqual, value, self.expr(&between.high)?)?;
-                let within = SiteExpr::And(vec![low, high]);
-                if between.negated { SiteExpr::Not(Box::new(within)) } else { within }
+                let in_range = SiteExpr::And(vec![low, high]);
+                if between.negated { SiteExpr::Not(Box::new(in_range)) } else { in_range }
             }
             Expr::InList(InList { expr, list, negated }) => {
                 let list = list.iter().map(|item| self.expr(item)).collect::<Result<_, _>>()?;
-                let found = is_in(self.expr(expr)?, list)?;
-                if *negated { SiteExpr::Not(Box::new(found)) } else { found }
+                let in_list = build_in_list(self.expr(expr)?, list)?;
+                if *negated { SiteExpr::Not(Box::new(in_list)) } else { in_list }
             }
             Expr::Like(Like { negated, expr: value, pattern, escape_char: None, case_insensitive: false }) => {
                 let (value, pattern) = (boxed(value)?, boxed(pattern)?);
@@ -155,8 +155,8 @@ impl Scope<'_> {
         compare(comparison, self.expr(left)?, self.expr(right)?)
     }
 
-    fn arithmetic(&self, op_kind: Arithmetic, left: &Expr, right: &Expr, whole: &Expr) -> Result<SiteExpr, Reason> {
-        let (left, right, ty) = (self.expr(left)?, self.expr(right)?, self.ty(whole)?);
+    fn arithmetic(&self, op_kind: Arithmetic, left: &Expr, right: &Expr, full_expr: &Expr) -> Result<SiteExpr, Reason> {
+        let (left, right, ty) = (self.expr(left)?, self.expr(right)?, self.ty(full_expr)?);
         let exact = |ty: &SqlType| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Numeric(_));
         // Engines round timestamps, intervals and floating-point numbers differently.
         if !exact(&left.ty()) || !exact(&right.ty()) || !exact(&ty) {
@@ -168,8 +168,8 @@ impl Scope<'_> {
         Ok(SiteExpr::Arithmetic(op_kind, Box::new(left), Box::new(right), ty))
     }
 
-    fn case(&self, case: &Case, whole: &Expr) -> Result<SiteExpr, Reason> {
-        let ty = self.ty(whole)?;
+    fn case(&self, case: &Case, full_expr: &Expr) -> Result<SiteExpr, Reason> {
+        let ty = self.ty(full_expr)?;
         let of_type = |value: SiteExpr| {
             if crate::pg::origins::is_keyed_text(&value.ty()) {
                 return Err(format!("CASE with a result of type {}", value.ty()));
@@ -223,11 +223,11 @@ impl Scope<'_> {
         };
         let supported = match (function, argument.as_ref().map(SiteExpr::ty)) {
             (_, None) => true,
-            (Aggregate::Count, Some(ty)) => !distinct || comparable(&ty),
+            (Aggregate::Count, Some(ty)) => !distinct || is_comparable(&ty),
             // Floating-point sums are allowed, because they depend on row order even within one engine.
             (Aggregate::Sum, Some(ty)) => is_number(&ty) && !distinct,
             (Aggregate::Min | Aggregate::Max, Some(ty)) => {
-                comparable(&ty) && !matches!(ty, SqlType::Bool | SqlType::Uuid | SqlType::Bytea)
+                is_comparable(&ty) && !matches!(ty, SqlType::Bool | SqlType::Uuid | SqlType::Bytea)
             }
             (Aggregate::Every | Aggregate::Any, Some(ty)) => ty == SqlType::Bool,
         };
@@ -293,7 +293,7 @@ impl Scope<'_> {
         let mut order = vec![];
         for key in keys {
             let expr = self.expr(&key.expr)?;
-            if !comparable(&expr.ty()) {
+            if !is_comparable(&expr.ty()) {
                 return Err(format!("sorting by a value of type {}", expr.ty()));
             }
             if !matches!(expr, SiteExpr::Value(..)) {
@@ -306,11 +306,11 @@ impl Scope<'_> {
 
 /// Returns true if `frame` is the default frame for a window with or without ORDER BY.
 fn is_default_frame(frame: &WindowFrame, unordered: bool) -> bool {
-    let to_the_end = matches!(&frame.end_bound, WindowFrameBound::Following(by) if by.is_null());
-    let to_the_peers =
+    let ends_unbounded = matches!(&frame.end_bound, WindowFrameBound::Following(by) if by.is_null());
+    let ends_at_last_peer =
         frame.units == WindowFrameUnits::Range && matches!(frame.end_bound, WindowFrameBound::CurrentRow);
-    let from_the_beginning = matches!(&frame.start_bound, WindowFrameBound::Preceding(by) if by.is_null());
-    from_the_beginning && if unordered { to_the_end || to_the_peers } else { to_the_peers }
+    let starts_unbounded = matches!(&frame.start_bound, WindowFrameBound::Preceding(by) if by.is_null());
+    starts_unbounded && if unordered { ends_unbounded || ends_at_last_peer } else { ends_at_last_peer }
 }
 
 /// Returns the site aggregate for a DataFusion function name.
@@ -375,7 +375,7 @@ pub(super) fn compare(op_kind: Comparison, left: SiteExpr, right: SiteExpr) -> R
 }
 
 /// Builds an IN list, if the items are comparable with `left` at every site.
-pub(super) fn is_in(left: SiteExpr, list: Vec<SiteExpr>) -> Result<SiteExpr, Reason> {
+pub(super) fn build_in_list(left: SiteExpr, list: Vec<SiteExpr>) -> Result<SiteExpr, Reason> {
     let list = list.into_iter().map(|item| coerce_operand(&left, item)).collect::<Result<_, _>>()?;
     Ok(SiteExpr::In(Box::new(left), list))
 }
@@ -383,19 +383,20 @@ pub(super) fn is_in(left: SiteExpr, list: Vec<SiteExpr>) -> Result<SiteExpr, Rea
 /// Checks that `expr` is comparable with the other operand. A text constant compared with a `uuid` is converted to
 /// `uuid`.
 fn coerce_operand(other_operand: &SiteExpr, expr: SiteExpr) -> Result<SiteExpr, Reason> {
-    let (one, other) = (other_operand.ty(), expr.ty());
-    if !comparable(&one) || !comparable(&other) {
-        return Err(format!("comparison of types {one} and {other}"));
+    let (operand_type, other) = (other_operand.ty(), expr.ty());
+    if !is_comparable(&operand_type) || !is_comparable(&other) {
+        return Err(format!("comparison of types {operand_type} and {other}"));
     }
-    if let (SqlType::Uuid, SiteExpr::Value(SqlType::Text, value)) = (&one, &expr) {
+    if let (SqlType::Uuid, SiteExpr::Value(SqlType::Text, value)) = (&operand_type, &expr) {
         return Ok(SiteExpr::Value(SqlType::Uuid, value.clone()));
     }
-    let alike = one.arrow() == other.arrow() && (one == SqlType::Uuid) == (other == SqlType::Uuid);
+    let is_same_type =
+        operand_type.arrow() == other.arrow() && (operand_type == SqlType::Uuid) == (other == SqlType::Uuid);
     let exact = |ty: &SqlType| is_number(ty) && !matches!(ty, SqlType::Float4 | SqlType::Float8);
-    if alike || (exact(&one) && exact(&other)) {
+    if is_same_type || (exact(&operand_type) && exact(&other)) {
         Ok(expr)
     } else {
-        Err(format!("comparison of types {one} and {other}"))
+        Err(format!("comparison of types {operand_type} and {other}"))
     }
 }
 
@@ -410,7 +411,7 @@ fn widening_cast(value: SiteExpr, to: SqlType) -> Result<SiteExpr, Reason> {
     if from.without_second_digits() == to {
         return Ok(value);
     }
-    let wider = match (&from, &to) {
+    let is_widening = match (&from, &to) {
         (SqlType::Int2, SqlType::Int4 | SqlType::Int8) | (SqlType::Int4, SqlType::Int8) => true,
         (SqlType::Int2 | SqlType::Int4, SqlType::Numeric(Some((p, s)))) => i16::from(*p) - i16::from(*s) >= 10,
         (SqlType::Int8, SqlType::Numeric(Some((p, s)))) => i16::from(*p) - i16::from(*s) >= 19,
@@ -420,5 +421,5 @@ fn widening_cast(value: SiteExpr, to: SqlType) -> Result<SiteExpr, Reason> {
         (SqlType::Float4, SqlType::Float8) => true,
         _ => false,
     };
-    if wider { Ok(SiteExpr::Widen(Box::new(value), to)) } else { Err(format!("cast from {from} to {to}")) }
+    if is_widening { Ok(SiteExpr::Widen(Box::new(value), to)) } else { Err(format!("cast from {from} to {to}")) }
 }

@@ -45,8 +45,8 @@ use std::sync::Arc;
 /// Returns `None` for other scans.
 pub(super) fn site_query_rows(scan: &TableScan) -> Option<u64> {
     let provider = &scan.source.downcast_ref::<DefaultTableSource>()?.table_provider;
-    let asked = provider.downcast_ref::<SiteTable>().map(SiteTable::rows);
-    asked.or_else(|| provider.downcast_ref::<ReplicaProvider>().map(|copies| copies.rows(scan)))
+    let outgoing_rows = provider.downcast_ref::<SiteTable>().map(SiteTable::rows);
+    outgoing_rows.or_else(|| provider.downcast_ref::<ReplicaProvider>().map(|replicas| replicas.rows(scan)))
 }
 
 /// Pushes down the parts of a plan that sites can compute. Returns `None` if the plan reads no site that accepts
@@ -65,31 +65,31 @@ pub(crate) fn push_down_to_sites(
         let member = site.group().and_then(|group| Some(catalog.site(group.members.first()?)?.engine));
         member.unwrap_or(site.engine)
     };
-    let servers: HashMap<SiteId, (String, SiteEngine)> = catalog
+    let pushdown_sites: HashMap<SiteId, (String, SiteEngine)> = catalog
         .sites
         .values()
         .filter(|site| cluster.sites().supports_query_pushdown(site.id))
         .map(|site| (site.id, (site.name.clone(), engine(site))))
         .collect();
-    if servers.is_empty() {
+    if pushdown_sites.is_empty() {
         return Ok(None);
     }
-    let pushdown = SitePushdown { cluster, txn, servers, scans: Cell::new(0) };
+    let pushdown = SitePushdown { cluster, txn, pushdown_sites, scan_count: Cell::new(0) };
     let split = plan.clone().transform_up_with_subqueries(|node| pushdown.split_scan(node))?;
     if !split.transformed {
         return Ok(None);
     }
-    let spread = union_pushdown::push_into_unions(split.data)?;
-    pushdown.convert(spread, None).map(Some)
+    let pushed_into_unions = union_pushdown::push_into_unions(split.data)?;
+    pushdown.convert(pushed_into_unions, None).map(Some)
 }
 
 struct SitePushdown<'a> {
     cluster: &'a Arc<dyn Cluster>,
     txn: &'a Arc<dyn Transaction>,
     /// The sites that accept queries, with their names and engines.
-    servers: HashMap<SiteId, (String, SiteEngine)>,
+    pushdown_sites: HashMap<SiteId, (String, SiteEngine)>,
     /// The number of site scans created so far.
-    scans: Cell<usize>,
+    scan_count: Cell<usize>,
 }
 
 impl SitePushdown<'_> {
@@ -104,14 +104,14 @@ impl SitePushdown<'_> {
         let mut remote: BTreeMap<SiteId, Vec<usize>> = BTreeMap::new();
         let mut local = vec![];
         let is_lookup = OnceCell::new();
-        for at in &binding.fragments {
-            let site = self.txn.site_for_read(&FragmentRef { table: table.table.clone(), at: *at });
-            match self.servers.get(&site) {
+        for fragment_index in &binding.fragments {
+            let site = self.txn.site_for_read(&FragmentRef { table: table.table.clone(), position: *fragment_index });
+            match self.pushdown_sites.get(&site) {
                 Some((_, SiteEngine::Embedded)) if !is_lookup.get_or_init(|| self.is_key_lookup(scan, table)) => {
-                    remote.entry(site).or_default().push(*at);
+                    remote.entry(site).or_default().push(*fragment_index);
                 }
-                None | Some((_, SiteEngine::Embedded)) => local.push(*at),
-                Some(_) => inputs.push(Arc::new(scan_of_fragments(scan, table, vec![*at], Some(site)))),
+                None | Some((_, SiteEngine::Embedded)) => local.push(*fragment_index),
+                Some(_) => inputs.push(Arc::new(scan_of_fragments(scan, table, vec![*fragment_index], Some(site)))),
             }
         }
         let nodes = remote.into_iter().map(|(site, fragments)| scan_of_fragments(scan, table, fragments, Some(site)));
@@ -137,9 +137,9 @@ impl SitePushdown<'_> {
 
     /// Replaces eligible subtrees with site queries. The last argument is the reason why the parent node was not pushed
     /// down.
-    fn convert(&self, node: LogicalPlan, above: Option<Reason>) -> Result<LogicalPlan> {
+    fn convert(&self, node: LogicalPlan, parent_reason: Option<Reason>) -> Result<LogicalPlan> {
         let mut blocker = match QueryBlock::from_plan(&node) {
-            Ok(block) => match self.scan(block, &node, above.clone())? {
+            Ok(block) => match self.scan(block, &node, parent_reason.clone())? {
                 Ok(plan) => return Ok(plan),
                 Err(reason) => reason,
             },
@@ -176,7 +176,7 @@ impl SitePushdown<'_> {
                     }
                 }
             }
-            LogicalPlan::Union(_) => blocker = above.unwrap_or_default(),
+            LogicalPlan::Union(_) => blocker = parent_reason.unwrap_or_default(),
             _ => {
                 if let Some(reason) = reason_above_union(&node) {
                     blocker = reason;
@@ -193,15 +193,15 @@ impl SitePushdown<'_> {
     fn with_conditions(&self, mut block: QueryBlock, filter: &Filter) -> QueryBlock {
         let schema = filter.input.schema();
         for condition in split_conjunction(&filter.predicate) {
-            let mut more = block.clone();
+            let mut extended = block.clone();
             let is_accepted = |block: &QueryBlock| {
                 block
                     .clone()
                     .finish(schema)
                     .is_ok_and(|query| self.cluster.sites().statement(block.site, &query).is_ok())
             };
-            if more.add_condition(schema, condition).is_ok() && is_accepted(&more) {
-                block = more;
+            if extended.add_condition(schema, condition).is_ok() && is_accepted(&extended) {
+                block = extended;
             }
         }
         block
@@ -212,17 +212,17 @@ impl SitePushdown<'_> {
         &self,
         block: QueryBlock,
         replaced: &LogicalPlan,
-        note: Option<Reason>,
+        reason_not_pushed: Option<Reason>,
     ) -> Result<Result<LogicalPlan, Reason>> {
         let site = block.site;
-        let name = self.servers.get(&site).map(|(name, _)| name.clone()).unwrap_or_default();
-        let table = match SiteTable::new(block, replaced.schema(), name, self.cluster, self.txn, note) {
+        let name = self.pushdown_sites.get(&site).map(|(name, _)| name.clone()).unwrap_or_default();
+        let table = match SiteTable::new(block, replaced.schema(), name, self.cluster, self.txn, reason_not_pushed) {
             Ok(table) => table,
             Err(reason) => return Ok(Err(reason)),
         };
         // Each scan needs a unique name. The planner treats scans with the same name as identical, and runs equal
         // subqueries once.
-        let scans = self.scans.replace(self.scans.get() + 1);
+        let scans = self.scan_count.replace(self.scan_count.get() + 1);
         let name = if scans == 0 { "site".to_owned() } else { format!("site_{scans}") };
         let scan = LogicalPlanBuilder::scan(name, provider_as_source(Arc::new(table)), None)?.build()?;
         let exprs = scan.schema().columns().into_iter().zip(replaced.schema().iter());

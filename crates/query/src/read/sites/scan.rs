@@ -4,7 +4,7 @@
 
 use super::block::QueryBlock;
 use super::expr::Reason;
-use super::semijoin::{can_narrow, narrowed};
+use super::semijoin::{accepts_semijoin, with_semijoin_conditions};
 use crate::read::error::external;
 use async_trait::async_trait;
 use atoll_model::SiteId;
@@ -61,15 +61,15 @@ struct SiteRequest {
     /// The query in the site's dialect.
     statement: String,
     /// The reason why the parent node was not pushed down.
-    note: Option<Reason>,
+    reason_not_pushed: Option<Reason>,
     cluster: Arc<dyn Cluster>,
 }
 
 impl SiteRequest {
     /// Returns the query to send. It includes the current dynamic filters if the site accepts them.
     fn query_with_filters(&self, filters: &[Arc<dyn PhysicalExpr>]) -> SiteQuery {
-        let narrowed = narrowed(&self.query, filters);
-        let accepted = narrowed.filter(|query| self.cluster.sites().statement(self.site, query).is_ok());
+        let restricted = with_semijoin_conditions(&self.query, filters);
+        let accepted = restricted.filter(|query| self.cluster.sites().statement(self.site, query).is_ok());
         accepted.unwrap_or_else(|| self.query.clone())
     }
 }
@@ -91,23 +91,25 @@ impl SiteTable {
         name: String,
         cluster: &Arc<dyn Cluster>,
         txn: &Arc<dyn Transaction>,
-        note: Option<Reason>,
+        reason_not_pushed: Option<Reason>,
     ) -> Result<Self, Reason> {
         let site = block.site;
         let rows = estimate(&block, cluster);
         let order = block.order_columns().unwrap_or_default();
         let order = order
             .into_iter()
-            .map(|(at, descending, nulls_first)| (at, SortOptions { descending, nulls_first }))
+            .map(|(column_index, descending, nulls_first)| (column_index, SortOptions { descending, nulls_first }))
             // Arrow and the site order floating-point values differently.
-            .take_while(|(at, _)| !plan_schema.field(*at).data_type().is_floating())
+            .take_while(|(column_index, _)| !plan_schema.field(*column_index).data_type().is_floating())
             .collect();
         let query = block.finish(plan_schema)?;
         let statement = cluster.sites().statement(site, &query).map_err(|e| e.message().to_owned())?;
         // Keep the plan's nullability, because DataFusion compares the two schemas.
-        let field = |(at, field): (usize, &Arc<Field>)| field.as_ref().clone().with_name(format!("c{at}"));
+        let field =
+            |(column_index, field): (usize, &Arc<Field>)| field.as_ref().clone().with_name(format!("c{column_index}"));
         let schema = Arc::new(Schema::new(plan_schema.fields().iter().enumerate().map(field).collect::<Vec<_>>()));
-        let request = Arc::new(SiteRequest { site, name, query, statement, note, cluster: cluster.clone() });
+        let request =
+            Arc::new(SiteRequest { site, name, query, statement, reason_not_pushed, cluster: cluster.clone() });
         Ok(SiteTable { request, txn: txn.clone(), schema, rows, order })
     }
 
@@ -119,20 +121,20 @@ impl SiteTable {
 
 /// Estimates the number of result rows of a block.
 fn estimate(block: &QueryBlock, cluster: &Arc<dyn Cluster>) -> usize {
-    let (sources, filtered, limit, group) = block.shape();
+    let (sources, filtered, limit, group) = block.estimation_inputs();
     let rows = |source: &Source| -> u64 {
         source.fragments().map(|fragment| cluster.sites().statistics(&source.replica.table, fragment).rows).sum()
     };
-    let mut all = sources.iter().map(rows).max().unwrap_or(0);
+    let mut estimated_rows = sources.iter().map(rows).max().unwrap_or(0);
     if filtered || sources.iter().any(|s| matches!(s.join, SourceJoin::Inner(_))) {
-        all /= ASSUMED_REDUCTION_FACTOR;
+        estimated_rows /= ASSUMED_REDUCTION_FACTOR;
     }
     match group.as_deref() {
-        Some([]) => all = 1,
-        Some(_) => all /= ASSUMED_REDUCTION_FACTOR,
+        Some([]) => estimated_rows = 1,
+        Some(_) => estimated_rows /= ASSUMED_REDUCTION_FACTOR,
         None => {}
     }
-    usize::try_from(all.max(1).min(limit.unwrap_or(u64::MAX))).unwrap_or(usize::MAX)
+    usize::try_from(estimated_rows.max(1).min(limit.unwrap_or(u64::MAX))).unwrap_or(usize::MAX)
 }
 
 #[async_trait]
@@ -192,10 +194,9 @@ impl SiteQueryExec {
     fn new(table: &SiteTable, batch_size: usize) -> Self {
         let schema = table.schema.clone();
         let mut equivalence = EquivalenceProperties::new(schema.clone());
-        let keys = table
-            .order
-            .iter()
-            .map(|(at, options)| PhysicalSortExpr::new(Arc::new(Column::new(schema.field(*at).name(), *at)), *options));
+        let keys = table.order.iter().map(|(column_index, options)| {
+            PhysicalSortExpr::new(Arc::new(Column::new(schema.field(*column_index).name(), *column_index)), *options)
+        });
         if let Some(ordering) = LexOrdering::new(keys.collect::<Vec<_>>()) {
             equivalence.add_ordering(ordering);
         }
@@ -232,16 +233,16 @@ impl SiteQueryExec {
     /// Returns the rows and bytes received so far.
     pub(crate) fn shipped(&self) -> (usize, usize) {
         let metrics = self.metrics.clone_inner();
-        let of = |name: &str| metrics.sum_by_name(name).map_or(0, |v| v.as_usize());
-        (of("shipped_rows"), of("shipped_bytes"))
+        let metric_total = |name: &str| metrics.sum_by_name(name).map_or(0, |v| v.as_usize());
+        (metric_total("shipped_rows"), metric_total("shipped_bytes"))
     }
 }
 
 impl DisplayAs for SiteQueryExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SiteQuery: {}: {}", self.request.name, self.request.statement)?;
-        if let Some(note) = &self.request.note {
-            write!(f, " (not pushed down: {note})")?;
+        if let Some(reason_not_pushed) = &self.request.reason_not_pushed {
+            write!(f, " (not pushed down: {reason_not_pushed})")?;
         }
         if self.filters.is_empty() { Ok(()) } else { write!(f, ", semijoin=[{}]", format_filters(&self.filters)) }
     }
@@ -298,15 +299,15 @@ impl ExecutionPlan for SiteQueryExec {
         _: &ConfigOptions,
     ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
         // Report the filters as not pushed down, so that the operators that own them still check every row.
-        let none =
+        let not_pushed =
             FilterPushdownPropagation::with_parent_pushdown_result(vec![PushedDown::No; pushed.parent_filters.len()]);
-        if !matches!(phase, FilterPushdownPhase::Post) || !can_narrow(&self.request.query) {
-            return Ok(none);
+        if !matches!(phase, FilterPushdownPhase::Post) || !accepts_semijoin(&self.request.query) {
+            return Ok(not_pushed);
         }
         let mut filters = self.filters.clone();
         filters.extend(pushed.parent_filters.into_iter().map(|f| f.filter));
         let node = SiteQueryExec { filters, metrics: ExecutionPlanMetricsSet::new(), ..self.clone() };
-        Ok(none.with_updated_node(Arc::new(node)))
+        Ok(not_pushed.with_updated_node(Arc::new(node)))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {

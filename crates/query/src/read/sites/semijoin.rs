@@ -5,7 +5,7 @@
 //! Invariant: the condition is true for every row that passes the filter. Parts that a site cannot evaluate are
 //! omitted, which is safe because the join discards those rows anyway.
 
-use super::expr::{compare, constant, is_in, is_text};
+use super::expr::{build_in_list, compare, constant, is_text};
 use atoll_ports::query::{Comparison, Output, SiteExpr, SiteQuery};
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, Column, DynamicFilterPhysicalExpr, InListExpr, Literal};
@@ -18,14 +18,14 @@ pub(in crate::read) const MAX_SEMIJOIN_VALUES: usize = 5000;
 pub(in crate::read) const MAX_SEMIJOIN_BYTES: usize = 256 << 10;
 
 /// Returns true if a condition on the query's outputs can be applied to its input rows.
-pub(super) fn can_narrow(query: &SiteQuery) -> bool {
-    let cut = query.limit.is_some() || query.offset > 0;
-    query.group.is_none() && query.having.is_empty() && !cut && !query.outputs.iter().any(|o| o.expr.has_window())
+pub(super) fn accepts_semijoin(query: &SiteQuery) -> bool {
+    let has_limit = query.limit.is_some() || query.offset > 0;
+    query.group.is_none() && query.having.is_empty() && !has_limit && !query.outputs.iter().any(|o| o.expr.has_window())
 }
 
 /// Returns the query with the current values of the dynamic filters added as conditions, or `None` if they add none.
-pub(super) fn narrowed(query: &SiteQuery, filters: &[Arc<dyn PhysicalExpr>]) -> Option<SiteQuery> {
-    let snapshot: Vec<Arc<dyn PhysicalExpr>> = filters.iter().filter_map(current).collect();
+pub(super) fn with_semijoin_conditions(query: &SiteQuery, filters: &[Arc<dyn PhysicalExpr>]) -> Option<SiteQuery> {
+    let snapshot: Vec<Arc<dyn PhysicalExpr>> = filters.iter().filter_map(current_filter).collect();
     let conditions: Vec<SiteExpr> = snapshot
         .iter()
         .flat_map(|filter| split_conjunction(filter))
@@ -40,7 +40,7 @@ pub(super) fn narrowed(query: &SiteQuery, filters: &[Arc<dyn PhysicalExpr>]) -> 
 }
 
 /// Returns the current value of a dynamic filter.
-fn current(filter: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
+fn current_filter(filter: &Arc<dyn PhysicalExpr>) -> Option<Arc<dyn PhysicalExpr>> {
     match filter.downcast_ref::<DynamicFilterPhysicalExpr>() {
         Some(dynamic) => dynamic.current().ok(),
         None => Some(filter.clone()),
@@ -54,7 +54,7 @@ fn condition(outputs: &[Output], part: &Arc<dyn PhysicalExpr>) -> Option<SiteExp
             return None;
         }
         let values = list.list().iter().map(|value| constant_for_column(&column, value)).collect::<Option<Vec<_>>>()?;
-        return is_in(column, values).ok();
+        return build_in_list(column, values).ok();
     }
     let comparison = part.downcast_ref::<BinaryExpr>()?;
     let op = match comparison.op() {
@@ -118,14 +118,15 @@ mod tests {
         let schema = Schema::new(vec![Field::new("c0", DataType::Utf8, true), Field::new("c1", DataType::Int32, true)]);
         let column = |name: &str| col(name, &schema);
         let texts = in_list(column("c0")?, vec![lit("a"), lit("it's")], &false, &schema)?;
-        let above = binary(column("c1")?, Operator::GtEq, lit(5i32), &schema)?;
-        let text_above = binary(column("c0")?, Operator::GtEq, lit("a"), &schema)?;
-        let snapshot = binary(binary(text_above, Operator::And, above, &schema)?, Operator::And, texts, &schema)?;
+        let int_lower_bound = binary(column("c1")?, Operator::GtEq, lit(5i32), &schema)?;
+        let text_lower_bound = binary(column("c0")?, Operator::GtEq, lit("a"), &schema)?;
+        let snapshot =
+            binary(binary(text_lower_bound, Operator::And, int_lower_bound, &schema)?, Operator::And, texts, &schema)?;
         let dynamic = Arc::new(DynamicFilterPhysicalExpr::new(vec![column("c0")?, column("c1")?], lit(true)));
         let filter = dynamic.clone() as Arc<dyn PhysicalExpr>;
-        assert!(narrowed(&query(), std::slice::from_ref(&filter)).is_none());
+        assert!(with_semijoin_conditions(&query(), std::slice::from_ref(&filter)).is_none());
         dynamic.update(snapshot)?;
-        let narrowed = narrowed(&query(), &[filter]).map(|query| query.filter);
+        let narrowed = with_semijoin_conditions(&query(), &[filter]).map(|query| query.filter);
         let outputs = query().outputs;
         let text = |t: &str| SiteExpr::Value(SqlType::Text, Value::Text(t.into()));
         let five = SiteExpr::Value(SqlType::Int4, Value::Int4(5));
@@ -138,14 +139,14 @@ mod tests {
     }
 
     #[test]
-    fn groups_limits_and_windows_are_not_narrowed() {
+    fn grouped_limited_and_windowed_queries_accept_no_semijoin() {
         let query = query();
-        assert!(can_narrow(&query));
+        assert!(accepts_semijoin(&query));
         let function = WindowFunction::RowNumber;
         let expr = SiteExpr::Window { function, partition: vec![], order: vec![], ty: SqlType::Int8 };
         let number = Output { expr, ..query.outputs[1].clone() };
-        assert!(!can_narrow(&SiteQuery { outputs: vec![number], ..query.clone() }));
-        assert!(!can_narrow(&SiteQuery { limit: Some(1), ..query.clone() }));
-        assert!(!can_narrow(&SiteQuery { group: Some(vec![]), ..query }));
+        assert!(!accepts_semijoin(&SiteQuery { outputs: vec![number], ..query.clone() }));
+        assert!(!accepts_semijoin(&SiteQuery { limit: Some(1), ..query.clone() }));
+        assert!(!accepts_semijoin(&SiteQuery { group: Some(vec![]), ..query }));
     }
 }

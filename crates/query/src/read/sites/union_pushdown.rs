@@ -31,7 +31,7 @@ pub(super) fn push_into_unions(plan: LogicalPlan) -> Result<LogicalPlan> {
 /// other names.
 fn branches(plan: &LogicalPlan) -> Result<Option<Vec<Arc<LogicalPlan>>>> {
     let LogicalPlan::Union(union) = plan else { return Ok(None) };
-    let named = |input: &Arc<LogicalPlan>| {
+    let with_union_names = |input: &Arc<LogicalPlan>| {
         let columns = input.schema().columns();
         if columns == union.schema.columns() {
             return Ok(input.clone());
@@ -40,7 +40,7 @@ fn branches(plan: &LogicalPlan) -> Result<Option<Vec<Arc<LogicalPlan>>>> {
         let renamed = renamed.map(|(c, (table, field))| Expr::Column(c).alias_qualified(table.cloned(), field.name()));
         Ok(Arc::new(LogicalPlan::Projection(Projection::try_new(renamed.collect(), input.clone())?)))
     };
-    union.inputs.iter().map(named).collect::<Result<Vec<_>>>().map(Some)
+    union.inputs.iter().map(with_union_names).collect::<Result<Vec<_>>>().map(Some)
 }
 
 fn map_branches(
@@ -50,8 +50,8 @@ fn map_branches(
     let rewritten = inputs.iter().map(|input| make(input.clone()).map(Arc::new)).collect::<Result<Vec<_>>>()?;
     // Build the schema by position, because DataFusion's constructor drops the qualifiers.
     let first = rewritten[0].schema();
-    let fields = first.iter().enumerate().map(|(at, (table, field))| {
-        let nullable = rewritten.iter().any(|branch| branch.schema().field(at).is_nullable());
+    let fields = first.iter().enumerate().map(|(index, (table, field))| {
+        let nullable = rewritten.iter().any(|branch| branch.schema().field(index).is_nullable());
         (table.cloned(), Arc::new(field.as_ref().clone().with_nullable(nullable)))
     });
     let schema = DFSchema::new_with_metadata(fields.collect(), first.metadata().clone())?;
@@ -101,19 +101,19 @@ fn push_node_into_union(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         },
         LogicalPlan::Sort(sort) => match (branches(&sort.input)?, sort.fetch) {
             (Some(inputs), Some(_)) => {
-                let first = |input| Ok(LogicalPlan::Sort(Sort { input, ..sort.clone() }));
-                let input = Arc::new(map_branches(&inputs, first)?);
+                let top_rows = |input| Ok(LogicalPlan::Sort(Sort { input, ..sort.clone() }));
+                let input = Arc::new(map_branches(&inputs, top_rows)?);
                 Transformed::yes(LogicalPlan::Sort(Sort { input, ..sort.clone() }))
             }
             _ => Transformed::no(node),
         },
         LogicalPlan::Limit(limit) => match (branches(&limit.input)?, limit_row_count(limit)) {
             (Some(inputs), Some(rows)) => {
-                let first = |input| {
+                let top_rows = |input| {
                     let fetch = Some(Box::new(lit(rows)));
                     Ok(LogicalPlan::Limit(Limit { skip: None, fetch, input }))
                 };
-                let input = Arc::new(map_branches(&inputs, first)?);
+                let input = Arc::new(map_branches(&inputs, top_rows)?);
                 Transformed::yes(LogicalPlan::Limit(Limit { input, ..limit.clone() }))
             }
             _ => Transformed::no(node),
@@ -160,11 +160,11 @@ impl DecomposedAggregate {
     /// Decomposes an aggregate. Returns `None` if it cannot be decomposed.
     fn decompose(expr: &Expr) -> Option<DecomposedAggregate> {
         let Expr::AggregateFunction(AggregateFunction { func, params }) = unaliased(expr) else { return None };
-        let plain = params.filter.is_none() && params.order_by.is_empty() && params.null_treatment.is_none();
-        if params.distinct || !plain {
+        let has_no_modifiers = params.filter.is_none() && params.order_by.is_empty() && params.null_treatment.is_none();
+        if params.distinct || !has_no_modifiers {
             return None;
         }
-        let only = |values: Vec<Expr>| values.into_iter().next().unwrap_or_else(|| lit(ScalarValue::Null));
+        let single_value = |values: Vec<Expr>| values.into_iter().next().unwrap_or_else(|| lit(ScalarValue::Null));
         // DataFusion's own sum preserves its input type, which is already the result type of the partial sums.
         let (combine, finish): (Combine, Finish) = match (func.name(), aggregate_by_name(func.name())) {
             ("avg", _) => {
@@ -179,11 +179,11 @@ impl DecomposedAggregate {
                 });
             }
             (_, Some(query::Aggregate::Count)) => (sum, count_or_zero),
-            (_, Some(query::Aggregate::Sum)) => (sum, only),
-            (_, Some(query::Aggregate::Min)) => (|value| MIN.call(vec![value]), only),
-            (_, Some(query::Aggregate::Max)) => (|value| MAX.call(vec![value]), only),
-            (_, Some(query::Aggregate::Every)) => (bool_and, only),
-            (_, Some(query::Aggregate::Any)) => (bool_or, only),
+            (_, Some(query::Aggregate::Sum)) => (sum, single_value),
+            (_, Some(query::Aggregate::Min)) => (|value| MIN.call(vec![value]), single_value),
+            (_, Some(query::Aggregate::Max)) => (|value| MAX.call(vec![value]), single_value),
+            (_, Some(query::Aggregate::Every)) => (bool_and, single_value),
+            (_, Some(query::Aggregate::Any)) => (bool_or, single_value),
             (_, None) => return None,
         };
         Some(DecomposedAggregate { partial: vec![expr.clone()], combine: vec![combine], finish })
@@ -235,8 +235,8 @@ fn count_or_zero(values: Vec<Expr>) -> Expr {
 }
 
 fn decompose_all(aggregate: &Aggregate) -> Option<Vec<DecomposedAggregate>> {
-    let sets = aggregate.group_expr.iter().any(|e| matches!(e, Expr::GroupingSet(_)));
-    if sets { None } else { aggregate.aggr_expr.iter().map(DecomposedAggregate::decompose).collect() }
+    let has_grouping_sets = aggregate.group_expr.iter().any(|e| matches!(e, Expr::GroupingSet(_)));
+    if has_grouping_sets { None } else { aggregate.aggr_expr.iter().map(DecomposedAggregate::decompose).collect() }
 }
 
 fn columns(plan: &LogicalPlan) -> Vec<Expr> {
@@ -246,7 +246,7 @@ fn columns(plan: &LogicalPlan) -> Vec<Expr> {
 fn partial(aggregate: &Aggregate, parts: &[DecomposedAggregate], input: Arc<LogicalPlan>) -> Result<LogicalPlan> {
     let values = parts.iter().flat_map(|p| &p.partial).enumerate();
     // Use unique aliases, because `count(x)` may be needed both directly and for an average.
-    let values = values.map(|(at, value)| unaliased(value).clone().alias(format!("part {at}")));
+    let values = values.map(|(index, value)| unaliased(value).clone().alias(format!("part {index}")));
     Ok(LogicalPlan::Aggregate(Aggregate::try_new(input, aggregate.group_expr.clone(), values.collect())?))
 }
 
@@ -256,9 +256,9 @@ fn finish(aggregate: &Aggregate, parts: &[DecomposedAggregate], combined: Logica
     let (groups, mut rest) = columns.split_at(aggregate.group_expr.len());
     let mut values = groups.to_vec();
     for part in parts {
-        let (own, others) = rest.split_at(part.partial.len());
-        values.push((part.finish)(own.to_vec()));
-        rest = others;
+        let (own_values, remaining) = rest.split_at(part.partial.len());
+        values.push((part.finish)(own_values.to_vec()));
+        rest = remaining;
     }
     let exprs = values.into_iter().zip(aggregate.schema.iter()).map(|(value, (qualifier, field))| {
         let actual_type = value.get_type(combined.schema())?;

@@ -4,8 +4,8 @@
 //! after a fallback is not observable.
 
 use super::formula::Formula;
-use super::group::{Function, Group};
-use super::join::{Join, Kind, Side};
+use super::group::{AggregateCall, Group};
+use super::join::{Join, JoinKind, JoinSide};
 use super::node::{Node, Operator};
 use super::scan::Scan;
 use crate::read::table_of;
@@ -59,9 +59,9 @@ impl Compiler<'_> {
                 Operator::Sort { input: self.node(&sort.input)?, by, fetch: sort.fetch }
             }
             LogicalPlan::Limit(limit) => {
-                let nothing = Arc::new(DFSchema::empty());
-                let skip = self.optional(limit.skip.as_deref(), &nothing)?;
-                let fetch = self.optional(limit.fetch.as_deref(), &nothing)?;
+                let empty_schema = Arc::new(DFSchema::empty());
+                let skip = self.optional(limit.skip.as_deref(), &empty_schema)?;
+                let fetch = self.optional(limit.fetch.as_deref(), &empty_schema)?;
                 Operator::Limit { input: self.node(&limit.input)?, skip, fetch }
             }
             LogicalPlan::Aggregate(aggregate) => Operator::Group(self.group(aggregate)?),
@@ -78,7 +78,7 @@ impl Compiler<'_> {
             return None;
         }
         let columns = match &scan.projection {
-            Some(projection) => projection.iter().map(|at| table.visible[*at]).collect(),
+            Some(projection) => projection.iter().map(|column_index| table.visible[*column_index]).collect(),
             None => table.visible.to_vec(),
         };
         Some(Scan {
@@ -94,7 +94,7 @@ impl Compiler<'_> {
         let function = |expr: &Expr| {
             let lowered = LoweredAggregateBuilder::new(expr, schema, schema.as_arrow(), self.props, &context).build();
             let lowered = lowered.ok().filter(|lowered| lowered.order_bys.is_empty() && !expr.is_volatile())?;
-            Some(Function {
+            Some(AggregateCall {
                 arguments: lowered.aggregate.expressions().into_iter().map(Formula::Compiled).collect(),
                 filter: lowered.filter.map(Formula::Compiled),
                 function: lowered.aggregate,
@@ -109,18 +109,18 @@ impl Compiler<'_> {
             return None;
         }
         let kind = match join.join_type {
-            JoinType::Inner => Kind::Inner,
-            JoinType::Left => Kind::Left,
-            JoinType::LeftSemi => Kind::Semi,
-            JoinType::LeftAnti => Kind::Anti,
+            JoinType::Inner => JoinKind::Inner,
+            JoinType::Left => JoinKind::Left,
+            JoinType::LeftSemi => JoinKind::Semi,
+            JoinType::LeftAnti => JoinKind::Anti,
             _ => return None,
         };
         let (left, right) = (join.left.schema(), join.right.schema());
         let pairs = Arc::new(left.join(right).ok()?);
         Some(Join {
             kind,
-            left: Side { node: self.node(&join.left)?, keys: self.keys(join.on.iter().map(|on| &on.0), left)? },
-            right: Side { node: self.node(&join.right)?, keys: self.keys(join.on.iter().map(|on| &on.1), right)? },
+            left: JoinSide { node: self.node(&join.left)?, keys: self.keys(join.on.iter().map(|on| &on.0), left)? },
+            right: JoinSide { node: self.node(&join.right)?, keys: self.keys(join.on.iter().map(|on| &on.1), right)? },
             filter: self.optional(join.filter.as_ref(), &pairs)?,
             pairs: pairs.inner().clone(),
         })

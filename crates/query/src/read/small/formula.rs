@@ -40,7 +40,7 @@ pub(super) enum Formula {
     WithParameters(Box<Expr>, DFSchemaRef),
 }
 
-fn compiled(expr: &Expr, schema: &DFSchema, props: &ExecutionProps) -> Result<Arc<dyn PhysicalExpr>> {
+fn compile_expr(expr: &Expr, schema: &DFSchema, props: &ExecutionProps) -> Result<Arc<dyn PhysicalExpr>> {
     create_physical_expr(expr, schema, props, &PhysicalPlanningContext::default())
 }
 
@@ -49,7 +49,7 @@ impl Formula {
         if expr.exists(|expr| Ok(matches!(expr, Expr::Placeholder(_))))? {
             return Ok(Formula::WithParameters(Box::new(expr), schema.clone()));
         }
-        compiled(&expr, schema, props).map(Formula::Compiled)
+        compile_expr(&expr, schema, props).map(Formula::Compiled)
     }
 
     /// Returns the column's position if the expression is a column reference.
@@ -61,7 +61,9 @@ impl Formula {
     pub(super) fn evaluate(&self, batch: &RecordBatch, arguments: &Arguments<'_>) -> RunResult<ArrayRef> {
         let expr = match self {
             Formula::Compiled(expr) => expr,
-            Formula::WithParameters(expr, schema) => &compiled(&arguments.substitute(expr)?, schema, arguments.props)?,
+            Formula::WithParameters(expr, schema) => {
+                &compile_expr(&arguments.substitute(expr)?, schema, arguments.props)?
+            }
         };
         // Some functions cannot handle an empty batch.
         if batch.num_rows() == 0 {

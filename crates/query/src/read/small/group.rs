@@ -16,11 +16,11 @@ use std::sync::Arc;
 pub(super) struct Group {
     pub(super) input: Node,
     pub(super) keys: Vec<Formula>,
-    pub(super) functions: Vec<Function>,
+    pub(super) functions: Vec<AggregateCall>,
 }
 
 /// A call of an aggregate function.
-pub(super) struct Function {
+pub(super) struct AggregateCall {
     pub(super) function: Arc<AggregateFunctionExpr>,
     pub(super) arguments: Vec<Formula>,
     pub(super) filter: Option<Formula>,
@@ -33,7 +33,7 @@ pub(super) fn row_converter(columns: &[ArrayRef]) -> RunResult<RowConverter> {
 
 impl Group {
     pub(super) fn input_hints(&self, hints: &RowHints) -> RowHints {
-        RowHints { first: None, ..hints.map_to_input(|at| self.keys.get(at)?.column()) }
+        RowHints { top_k: None, ..hints.map_to_input(|index| self.keys.get(index)?.column()) }
     }
 
     pub(super) fn apply(
@@ -48,8 +48,8 @@ impl Group {
         if groups.is_empty() {
             return Ok(RecordBatch::new_empty(schema.clone()));
         }
-        let firsts: UInt32Array = groups.iter().filter_map(|group| group.first().copied()).collect();
-        let mut columns = take_arrays(&keys, &firsts, None)?;
+        let first_rows: UInt32Array = groups.iter().filter_map(|group| group.first().copied()).collect();
+        let mut columns = take_arrays(&keys, &first_rows, None)?;
         for function in &self.functions {
             columns.push(function.apply(rows, &groups, arguments)?);
         }
@@ -60,24 +60,25 @@ impl Group {
 /// Returns the row positions of each group.
 fn groups(keys: &[ArrayRef]) -> RunResult<Vec<Vec<u32>>> {
     let keys = row_converter(keys)?.convert_columns(keys)?;
-    let (mut groups, mut numbers) = (Vec::<Vec<u32>>::new(), HashMap::new());
-    for (at, key) in (0..).zip(&keys) {
-        let number = *numbers.entry(key).or_insert(groups.len());
-        groups.resize_with(numbers.len(), Vec::new);
-        groups[number].push(at);
+    let (mut groups, mut group_indexes) = (Vec::<Vec<u32>>::new(), HashMap::new());
+    for (index, key) in (0..).zip(&keys) {
+        let group_index = *group_indexes.entry(key).or_insert(groups.len());
+        groups.resize_with(group_indexes.len(), Vec::new);
+        groups[group_index].push(index);
     }
     Ok(groups)
 }
 
-impl Function {
+impl AggregateCall {
     fn apply(&self, rows: &RecordBatch, groups: &[Vec<u32>], arguments: &Arguments<'_>) -> RunResult<ArrayRef> {
         let values = formula::columns(&self.arguments, rows, arguments)?;
         let filter = self.filter.as_ref().map(|filter| filter.evaluate_condition(rows, arguments)).transpose()?;
-        let counts = |at: &u32| filter.as_ref().is_none_or(|f| f.is_valid(*at as usize) && f.value(*at as usize));
+        let passes_filter =
+            |index: &u32| filter.as_ref().is_none_or(|f| f.is_valid(*index as usize) && f.value(*index as usize));
         let mut results = Vec::with_capacity(groups.len());
         for group in groups {
             let mut accumulator = self.function.create_accumulator()?;
-            let positions = UInt32Array::from(group.iter().copied().filter(counts).collect::<Vec<_>>());
+            let positions = UInt32Array::from(group.iter().copied().filter(passes_filter).collect::<Vec<_>>());
             if !positions.is_empty() {
                 accumulator.update_batch(&take_arrays(&values, &positions, None)?)?;
             }

@@ -13,22 +13,22 @@ use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::common::HashMap;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum JoinKind {
     Inner,
     Left,
     Semi,
     Anti,
 }
 
-pub(super) struct Side {
+pub(super) struct JoinSide {
     pub(super) node: Node,
     pub(super) keys: Vec<Formula>,
 }
 
 pub(super) struct Join {
-    pub(super) kind: Kind,
-    pub(super) left: Side,
-    pub(super) right: Side,
+    pub(super) kind: JoinKind,
+    pub(super) left: JoinSide,
+    pub(super) right: JoinSide,
     /// An additional join condition, evaluated over the `pairs` schema.
     pub(super) filter: Option<Formula>,
     /// The columns of both sides.
@@ -44,7 +44,7 @@ struct SideRows {
 /// The position of a left row and of its matching right row, if any.
 type Pair = (u32, Option<u32>);
 
-impl Side {
+impl JoinSide {
     async fn read(&self, run: &mut RunContext<'_>, hints: RowHints) -> RunResult<SideRows> {
         let rows = self.node.run(run, hints).await?;
         Ok(SideRows { keys: formula::columns(&self.keys, &rows.batch, &run.arguments)?, rows })
@@ -57,9 +57,12 @@ impl Side {
         RowHints { mut values, .. }: RowHints,
     ) -> RunResult<SideRows> {
         values.extend(
-            self.keys.iter().zip(&other_side.keys).filter_map(|(key, found)| Some((key.column()?, found.clone()))),
+            self.keys
+                .iter()
+                .zip(&other_side.keys)
+                .filter_map(|(key, key_values)| Some((key.column()?, key_values.clone()))),
         );
-        self.read(run, RowHints { values, first: None }).await
+        self.read(run, RowHints { values, top_k: None }).await
     }
 }
 
@@ -67,16 +70,22 @@ impl Join {
     /// Splits the hints between the two sides.
     fn split_hints(&self, hints: &RowHints) -> (RowHints, RowHints) {
         let width = self.left.node.schema.fields().len();
-        let right =
-            if self.kind == Kind::Inner { hints.map_to_input(|at| at.checked_sub(width)) } else { RowHints::default() };
-        (hints.map_to_input(|at| (at < width).then_some(at)), right)
+        let right = if self.kind == JoinKind::Inner {
+            hints.map_to_input(|index| index.checked_sub(width))
+        } else {
+            RowHints::default()
+        };
+        (hints.map_to_input(|index| (index < width).then_some(index)), right)
     }
 
     /// Returns the cost of reading each side first. Left and anti joins must start from the left, to find unmatched
     /// rows.
     fn costs(&self, run: &RunContext<'_>, (left, right): &(RowHints, RowHints)) -> RunResult<(u64, u64)> {
-        let right =
-            if matches!(self.kind, Kind::Inner | Kind::Semi) { self.right.node.cost(run, right)? } else { u64::MAX };
+        let right = if matches!(self.kind, JoinKind::Inner | JoinKind::Semi) {
+            self.right.node.cost(run, right)?
+        } else {
+            u64::MAX
+        };
         Ok((self.left.node.cost(run, left)?, right))
     }
 
@@ -99,18 +108,20 @@ impl Join {
         let mut pairs = matching_pairs(run, &left, &right)?;
         let (left, right) = (&left.rows.batch, &right.rows.batch);
         if let Some(filter) = &self.filter {
-            let holds = filter.evaluate_condition(&combine_rows(left, right, &pairs, &self.pairs)?, &run.arguments)?;
-            pairs = pairs.into_iter().zip(&holds).filter_map(|(pair, holds)| holds?.then_some(pair)).collect();
+            let passes = filter.evaluate_condition(&combine_rows(left, right, &pairs, &self.pairs)?, &run.arguments)?;
+            pairs = pairs.into_iter().zip(&passes).filter_map(|(pair, passes)| passes?.then_some(pair)).collect();
         }
-        let mut has_partner = vec![false; left.num_rows()];
-        pairs.iter().for_each(|(at, _)| has_partner[*at as usize] = true);
-        let with =
-            |partner: bool| (0u32..).zip(&has_partner).filter(move |(_, has)| **has == partner).map(|(at, _)| at);
+        let mut has_match = vec![false; left.num_rows()];
+        pairs.iter().for_each(|(index, _)| has_match[*index as usize] = true);
+        let rows_with_match =
+            |partner: bool| (0u32..).zip(&has_match).filter(move |(_, has)| **has == partner).map(|(index, _)| index);
         let batch = match self.kind {
-            Kind::Semi | Kind::Anti => node::take(left, &with(self.kind == Kind::Semi).collect())?,
-            Kind::Inner => combine_rows(left, right, &pairs, schema)?,
-            Kind::Left => {
-                pairs.extend(with(false).map(|at| (at, None)));
+            JoinKind::Semi | JoinKind::Anti => {
+                node::take(left, &rows_with_match(self.kind == JoinKind::Semi).collect())?
+            }
+            JoinKind::Inner => combine_rows(left, right, &pairs, schema)?,
+            JoinKind::Left => {
+                pairs.extend(rows_with_match(false).map(|index| (index, None)));
                 pairs.sort_unstable();
                 combine_rows(left, right, &pairs, schema)?
             }
@@ -124,20 +135,20 @@ fn matching_pairs(run: &mut RunContext<'_>, left: &SideRows, right: &SideRows) -
     let converter = row_converter(&left.keys)?;
     let (left_keys, right_keys) = (converter.convert_columns(&left.keys)?, converter.convert_columns(&right.keys)?);
     let mut by_key: HashMap<_, Vec<u32>> = HashMap::new();
-    for (at, key) in (0u32..).zip(&right_keys) {
-        if right.keys.iter().all(|column| column.is_valid(at as usize)) {
-            by_key.entry(key).or_default().push(at);
+    for (index, key) in (0u32..).zip(&right_keys) {
+        if right.keys.iter().all(|column| column.is_valid(index as usize)) {
+            by_key.entry(key).or_default().push(index);
         }
     }
     let mut pairs = vec![];
-    for (at, key) in (0u32..).zip(&left_keys) {
-        pairs.extend(by_key.get(&key).into_iter().flatten().map(|partner| (at, Some(*partner))));
+    for (index, key) in (0u32..).zip(&left_keys) {
+        pairs.extend(by_key.get(&key).into_iter().flatten().map(|partner| (index, Some(*partner))));
         if pairs.len() > run.rows_left {
             return Err(RunError::Fallback);
         }
     }
-    let each = |side: &SideRows| side.rows.batch.get_array_memory_size() / side.rows.batch.num_rows().max(1);
-    run.spend(pairs.len(), pairs.len() * (each(left) + each(right)))?;
+    let bytes_per_row = |side: &SideRows| side.rows.batch.get_array_memory_size() / side.rows.batch.num_rows().max(1);
+    run.consume_budget(pairs.len(), pairs.len() * (bytes_per_row(left) + bytes_per_row(right)))?;
     Ok(pairs)
 }
 

@@ -43,7 +43,7 @@ const MAX_RUN_TIME: Duration = Duration::from_millis(100);
 const FALLBACK_BACKOFF_RUNS: u32 = 16;
 
 /// A run shorter than this does not noticeably delay other connections on its thread.
-const BRIEF_RUN_THRESHOLD: Duration = Duration::from_millis(1);
+const SHORT_RUN_THRESHOLD: Duration = Duration::from_millis(1);
 
 /// A query compiled for the fast path.
 pub(crate) struct SmallPlan {
@@ -90,7 +90,7 @@ struct RunContext<'a> {
 }
 
 impl RunContext<'_> {
-    fn spend(&mut self, rows: usize, bytes: usize) -> RunResult<()> {
+    fn consume_budget(&mut self, rows: usize, bytes: usize) -> RunResult<()> {
         let left = self.rows_left.checked_sub(rows).zip(self.bytes_left.checked_sub(bytes));
         (self.rows_left, self.bytes_left) =
             left.filter(|_| self.started_at.elapsed() < MAX_RUN_TIME).ok_or(RunError::Fallback)?;
@@ -123,8 +123,8 @@ impl SmallPlan {
     }
 
     /// Returns true if the next run is likely to be short.
-    pub(crate) fn is_brief(&self) -> bool {
-        u128::from(self.last_run_micros.load(Ordering::Relaxed)) < BRIEF_RUN_THRESHOLD.as_micros()
+    pub(crate) fn is_likely_short(&self) -> bool {
+        u128::from(self.last_run_micros.load(Ordering::Relaxed)) < SHORT_RUN_THRESHOLD.as_micros()
     }
 
     /// Runs the query. Returns `None` if the caller must fall back to the general path.
@@ -179,6 +179,6 @@ impl SmallPlan {
             });
         }
         let rows = self.root.run(run, RowHints::default()).await?;
-        run.spend(0, 0).map(|()| rows.batch)
+        run.consume_budget(0, 0).map(|()| rows.batch)
     }
 }

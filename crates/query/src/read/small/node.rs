@@ -39,7 +39,7 @@ pub(super) struct RowHints {
     /// Only rows that have one of the given non-NULL values in each listed column are needed.
     pub(super) values: Vec<(usize, ArrayRef)>,
     /// Set if the consumer probably needs only the first rows in some order.
-    pub(super) first: Option<TopK>,
+    pub(super) top_k: Option<TopK>,
 }
 
 /// A request for the first `rows` rows in the given order. If `order` is empty, any rows will do.
@@ -52,24 +52,25 @@ pub(super) struct TopK {
 impl RowHints {
     /// Translates the hints for an input. `position` maps an output column to its input column, if there is one.
     pub(super) fn map_to_input(&self, position: impl Fn(usize) -> Option<usize>) -> RowHints {
-        let first = self.first.as_ref().and_then(|first| {
-            let order = first.order.iter().map(|(at, options)| Some((position(*at)?, *options)));
-            Some(TopK { rows: first.rows, order: order.collect::<Option<_>>()? })
+        let top_k = self.top_k.as_ref().and_then(|top_k| {
+            let order = top_k.order.iter().map(|(column_index, options)| Some((position(*column_index)?, *options)));
+            Some(TopK { rows: top_k.rows, order: order.collect::<Option<_>>()? })
         });
-        let values = self.values.iter().filter_map(|(at, values)| Some((position(*at)?, values.clone())));
-        RowHints { values: values.collect(), first }
+        let values =
+            self.values.iter().filter_map(|(column_index, values)| Some((position(*column_index)?, values.clone())));
+        RowHints { values: values.collect(), top_k }
     }
 }
 
 /// The output of an operator.
 pub(super) struct Rows {
     pub(super) batch: RecordBatch,
-    /// True if rows may be missing. No missing row sorts before a returned row in the order of [`RowHints::first`].
+    /// True if rows may be missing. No missing row sorts before a returned row in the order of [`RowHints::top_k`].
     pub(super) is_truncated: bool,
 }
 
 impl Rows {
-    fn all(batch: RecordBatch) -> Rows {
+    fn complete(batch: RecordBatch) -> Rows {
         Rows { batch, is_truncated: false }
     }
 }
@@ -93,7 +94,9 @@ impl Node {
             Operator::OneRow => Ok(1),
             Operator::Scan(scan) => scan.cost(run, hints),
             Operator::Filter(input, _) => input.cost(run, hints),
-            Operator::Project(input, formulas) => input.cost(run, &hints.map_to_input(|at| formulas[at].column())),
+            Operator::Project(input, formulas) => {
+                input.cost(run, &hints.map_to_input(|column_index| formulas[column_index].column()))
+            }
             // These operators do not support lookups, so they are best read first.
             Operator::Sort { .. } | Operator::Limit { .. } => Ok(0),
             Operator::Group(group) => group.input.cost(run, &group.input_hints(hints)),
@@ -104,7 +107,7 @@ impl Node {
     pub(super) fn run<'a>(&'a self, run: &'a mut RunContext<'_>, hints: RowHints) -> BoxFuture<'a, RunResult<Rows>> {
         Box::pin(async move {
             Ok(match &*self.operator {
-                Operator::OneRow => Rows::all(batch(&self.schema, vec![], 1)?),
+                Operator::OneRow => Rows::complete(batch(&self.schema, vec![], 1)?),
                 Operator::Scan(scan) => scan.run(run, &hints, &self.schema).await?,
                 Operator::Filter(input, condition) => {
                     let Rows { batch, is_truncated } = input.run(run, hints).await?;
@@ -114,42 +117,46 @@ impl Node {
                     }
                 }
                 Operator::Project(input, formulas) => {
-                    let rows = input.run(run, hints.map_to_input(|at| formulas[at].column())).await?;
+                    let rows =
+                        input.run(run, hints.map_to_input(|column_index| formulas[column_index].column())).await?;
                     let columns = formula::columns(formulas, &rows.batch, &run.arguments)?;
                     let computed = formulas.iter().zip(&columns).filter(|(formula, _)| formula.column().is_none());
-                    run.spend(0, computed.map(|(_, column)| column.get_array_memory_size()).sum())?;
+                    run.consume_budget(0, computed.map(|(_, column)| column.get_array_memory_size()).sum())?;
                     Rows { batch: batch(&self.schema, columns, rows.batch.num_rows())?, ..rows }
                 }
-                Operator::Sort { input, by, fetch } => {
+                Operator::Sort { input, by: sort_keys, fetch } => {
                     // A parameterized LIMIT is not pushed into the sort below it, so take it from the hints.
                     let hinted_limit =
-                        hints.first.filter(|first| first.order.is_empty() && fetch.is_none()).map(|f| f.rows);
-                    let batch = input.run_sorted(run, by, fetch.or(hinted_limit)).await?;
+                        hints.top_k.filter(|top_k| top_k.order.is_empty() && fetch.is_none()).map(|f| f.rows);
+                    let batch = input.run_sorted(run, sort_keys, fetch.or(hinted_limit)).await?;
                     Rows { is_truncated: hinted_limit == Some(batch.num_rows()), batch }
                 }
                 Operator::Limit { input, skip, fetch } => {
-                    let (skip, fetch) = (count(skip.as_ref(), run)?.unwrap_or(0), count(fetch.as_ref(), run)?);
+                    let (skip, fetch) = (
+                        evaluate_row_count(skip.as_ref(), run)?.unwrap_or(0),
+                        evaluate_row_count(fetch.as_ref(), run)?,
+                    );
                     let end = fetch.map(|fetch| fetch.saturating_add(skip));
                     let batch = input.run_top_k(run, end.map(|rows| TopK { rows, order: vec![] })).await?;
                     let end = end.unwrap_or(usize::MAX).min(batch.num_rows());
-                    Rows::all(batch.slice(skip.min(end), end.saturating_sub(skip)))
+                    Rows::complete(batch.slice(skip.min(end), end.saturating_sub(skip)))
                 }
                 Operator::Group(group) => {
                     let rows = group.input.run(run, group.input_hints(&hints)).await?;
-                    Rows::all(group.apply(&rows.batch, &run.arguments, &self.schema)?)
+                    Rows::complete(group.apply(&rows.batch, &run.arguments, &self.schema)?)
                 }
                 Operator::Join(join) => join.run(run, &hints, &self.schema).await?,
             })
         })
     }
 
-    /// Returns a batch that includes the requested first rows, or all rows if `first` is `None`.
-    async fn run_top_k(&self, run: &mut RunContext<'_>, mut first: Option<TopK>) -> RunResult<RecordBatch> {
-        let needed = first.as_ref().map_or(0, |first| first.rows);
+    /// Returns a batch that includes the requested first rows, or all rows if `top_k` is `None`.
+    async fn run_top_k(&self, run: &mut RunContext<'_>, mut top_k: Option<TopK>) -> RunResult<RecordBatch> {
+        let needed = top_k.as_ref().map_or(0, |top_k| top_k.rows);
         loop {
-            let rows = self.run(run, RowHints { values: vec![], first: first.clone() }).await?;
-            match &mut first {
-                Some(first) if rows.is_truncated && rows.batch.num_rows() < needed => first.rows *= LIMIT_GROWTH_FACTOR,
+            let rows = self.run(run, RowHints { values: vec![], top_k: top_k.clone() }).await?;
+            match &mut top_k {
+                Some(top_k) if rows.is_truncated && rows.batch.num_rows() < needed => top_k.rows *= LIMIT_GROWTH_FACTOR,
                 _ => return Ok(rows.batch),
             }
         }
@@ -158,20 +165,20 @@ impl Node {
     async fn run_sorted(
         &self,
         run: &mut RunContext<'_>,
-        by: &[(Formula, SortOptions)],
+        sort_keys: &[(Formula, SortOptions)],
         fetch: Option<usize>,
     ) -> RunResult<RecordBatch> {
-        let order = by.iter().map(|(key, options)| Some((key.column()?, *options))).collect::<Option<Vec<_>>>();
+        let order = sort_keys.iter().map(|(key, options)| Some((key.column()?, *options))).collect::<Option<Vec<_>>>();
         let rows = self.run_top_k(run, fetch.zip(order).map(|(rows, order)| TopK { rows, order })).await?;
         let column = |(key, options): &(Formula, SortOptions)| {
             Ok(SortColumn { values: key.evaluate(&rows, &run.arguments)?, options: Some(*options) })
         };
-        take(&rows, &lexsort_to_indices(&by.iter().map(column).collect::<RunResult<Vec<_>>>()?, fetch)?)
+        take(&rows, &lexsort_to_indices(&sort_keys.iter().map(column).collect::<RunResult<Vec<_>>>()?, fetch)?)
     }
 }
 
 /// Evaluates a LIMIT or OFFSET.
-fn count(formula: Option<&Formula>, run: &RunContext<'_>) -> RunResult<Option<usize>> {
+fn evaluate_row_count(formula: Option<&Formula>, run: &RunContext<'_>) -> RunResult<Option<usize>> {
     let Some(formula) = formula else { return Ok(None) };
     let values = formula.evaluate(&batch(&Arc::new(Schema::empty()), vec![], 1)?, &run.arguments)?;
     match ScalarValue::try_from_array(&values, 0)? {

@@ -45,7 +45,7 @@ pub enum Phase {
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Counts {
     pub transfers: usize,
-    pub refused: usize,
+    pub rejected: usize,
     pub unknown: usize,
     pub sums: usize,
     pub tables: usize,
@@ -54,7 +54,7 @@ pub struct Counts {
 impl AddAssign for Counts {
     fn add_assign(&mut self, other: Counts) {
         self.transfers += other.transfers;
-        self.refused += other.refused;
+        self.rejected += other.rejected;
         self.unknown += other.unknown;
         self.sums += other.sums;
         self.tables += other.tables;
@@ -70,7 +70,7 @@ pub struct Ledger(Mutex<LedgerState>);
 struct OutcomeLog {
     last_id: i64,
     acknowledged: BTreeSet<i64>,
-    refused: BTreeSet<i64>,
+    rejected: BTreeSet<i64>,
 }
 
 impl OutcomeLog {
@@ -82,20 +82,20 @@ impl OutcomeLog {
     fn record<T>(&mut self, id: i64, outcome: Result<T>) {
         match outcome {
             Ok(_) => drop(self.acknowledged.insert(id)),
-            Err(error) if error.outcome() == Outcome::Determinate => drop(self.refused.insert(id)),
+            Err(error) if error.outcome() == Outcome::Determinate => drop(self.rejected.insert(id)),
             Err(_) => {}
         }
     }
 
     /// Compares the IDs that were read with the recorded outcomes, and describes any mismatch. `acknowledged` must have
     /// been captured before the read.
-    fn compare(&self, what: &str, acknowledged: &BTreeSet<i64>, present: &[Row]) -> Option<String> {
+    fn compare(&self, kind: &str, acknowledged: &BTreeSet<i64>, present: &[Row]) -> Option<String> {
         let present: BTreeSet<i64> = present.iter().filter_map(number).collect();
         let lost: Vec<_> = acknowledged.difference(&present).collect();
-        let made: Vec<_> = self.refused.intersection(&present).collect();
-        let is_right = lost.is_empty() && made.is_empty();
-        (!is_right).then(|| {
-            format!("{what} {lost:?} were acknowledged but are missing; {made:?} were rejected but are present")
+        let unexpected: Vec<_> = self.rejected.intersection(&present).collect();
+        let is_consistent = lost.is_empty() && unexpected.is_empty();
+        (!is_consistent).then(|| {
+            format!("{kind} {lost:?} were acknowledged but are missing; {unexpected:?} were rejected but are present")
         })
     }
 }
@@ -107,7 +107,7 @@ struct LedgerState {
     transfers: OutcomeLog,
     tables: OutcomeLog,
     sums: usize,
-    settled: BTreeSet<u16>,
+    recovered_nodes: BTreeSet<u16>,
     /// The first invariant violation, if any.
     violation: Option<String>,
     /// The latest status or error of each node.
@@ -124,12 +124,18 @@ impl Ledger {
     }
 
     /// Returns the number of nodes that have completed the final check.
-    pub fn settled(&self) -> usize {
-        self.0.lock().settled.len()
+    pub fn recovered_count(&self) -> usize {
+        self.0.lock().recovered_nodes.len()
     }
 
     pub fn status_report(&self) -> String {
-        self.0.lock().node_status.iter().enumerate().map(|(at, text)| format!("node {}: {text}\n", at + 1)).collect()
+        self.0
+            .lock()
+            .node_status
+            .iter()
+            .enumerate()
+            .map(|(index, text)| format!("node {}: {text}\n", index + 1))
+            .collect()
     }
 
     /// Returns an error if an invariant was violated.
@@ -139,26 +145,26 @@ impl Ledger {
 
     pub fn counts(&self) -> Counts {
         let state = self.0.lock();
-        let (transfers, refused) = (state.transfers.acknowledged.len(), state.transfers.refused.len());
-        let unknown = state.transfers.last_id as usize - transfers - refused;
-        Counts { transfers, refused, unknown, sums: state.sums, tables: state.tables.acknowledged.len() }
+        let (transfers, rejected) = (state.transfers.acknowledged.len(), state.transfers.rejected.len());
+        let unknown = state.transfers.last_id as usize - transfers - rejected;
+        Counts { transfers, rejected, unknown, sums: state.sums, tables: state.tables.acknowledged.len() }
     }
 
     fn phase(&self) -> Phase {
         self.0.lock().phase
     }
 
-    fn record_violation(&self, what: String) {
-        self.0.lock().violation.get_or_insert(what);
+    fn record_violation(&self, message: String) {
+        self.0.lock().violation.get_or_insert(message);
     }
 
-    fn set_node_status(&self, node: u16, what: impl Display) {
-        self.0.lock().node_status[usize::from(node) - 1] = what.to_string();
+    fn set_node_status(&self, node: u16, status: impl Display) {
+        self.0.lock().node_status[usize::from(node) - 1] = status.to_string();
     }
 }
 
 /// Runs a node's clients for the node's lifetime.
-pub async fn work(node: u16, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
+pub async fn run_clients(node: u16, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
     if node == 1 && !ledger.0.lock().is_set_up {
         set_up(&availability, &ledger).await;
     }
@@ -167,9 +173,9 @@ pub async fn work(node: u16, availability: AvailabilityWatch, ledger: Arc<Ledger
     }
     let mut clients = tokio::task::JoinSet::new();
     for client in 0..TRANSFER_CLIENTS {
-        clients.spawn(move_money(node, client, availability.clone(), ledger.clone()));
+        clients.spawn(transfer_money(node, client, availability.clone(), ledger.clone()));
     }
-    clients.spawn(make_tables(node, availability.clone(), ledger.clone()));
+    clients.spawn(create_tables(node, availability.clone(), ledger.clone()));
     clients.spawn(check_totals(node, availability, ledger));
     while clients.join_next().await.is_some() {}
     std::future::pending().await
@@ -191,7 +197,7 @@ async fn set_up(availability: &AvailabilityWatch, ledger: &Ledger) {
     ledger.0.lock().is_set_up = true;
 }
 
-async fn move_money(node: u16, number: u64, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
+async fn transfer_money(node: u16, number: u64, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
     let mut client = Client::new(availability);
     let mut rng = Rng::new(u64::from(node) * TRANSFER_CLIENTS + number);
     while ledger.phase() == Phase::Faults {
@@ -209,7 +215,7 @@ async fn move_money(node: u16, number: u64, availability: AvailabilityWatch, led
 }
 
 /// Creates tables at random intervals.
-async fn make_tables(node: u16, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
+async fn create_tables(node: u16, availability: AvailabilityWatch, ledger: Arc<Ledger>) {
     let mut client = Client::new(availability);
     let mut rng = Rng::new(u64::from(node));
     while ledger.phase() == Phase::Faults {
@@ -241,7 +247,7 @@ async fn check_totals(node: u16, availability: AvailabilityWatch, ledger: Arc<Le
         if ledger.phase() == Phase::Recovery {
             match check_recovered(&mut client, &ledger).await {
                 Ok(()) => {
-                    ledger.0.lock().settled.insert(node);
+                    ledger.0.lock().recovered_nodes.insert(node);
                     return ledger.set_node_status(node, "healthy");
                 }
                 Err(error) => ledger.set_node_status(node, error),
@@ -252,11 +258,11 @@ async fn check_totals(node: u16, availability: AvailabilityWatch, ledger: Arc<Le
 
 /// Fails while the cluster is still recovering. Once it has recovered, compares the data with the ledger.
 async fn check_recovered(client: &mut Client, ledger: &Ledger) -> Result<()> {
-    let waits =
+    let pending_sql =
         "SELECT (SELECT count(*) FROM atoll.in_doubt) + (SELECT count(*) FROM atoll.replicas WHERE state <> 'serving')";
-    let waiting = client.number(waits).await?;
-    if waiting > 0 {
-        return Err(Error::internal(format!("{waiting} in-doubt transactions and non-serving replicas remain")));
+    let pending = client.number(pending_sql).await?;
+    if pending > 0 {
+        return Err(Error::internal(format!("{pending} in-doubt transactions and non-serving replicas remain")));
     }
     // Operations acknowledged during the read need not be in its result.
     let (transfers, tables) = {
@@ -264,11 +270,11 @@ async fn check_recovered(client: &mut Client, ledger: &Ledger) -> Result<()> {
         (state.transfers.acknowledged.clone(), state.tables.acknowledged.clone())
     };
     let transferred = client.query("SELECT id FROM transfers").await?;
-    let made = "SELECT substr(relname, 5)::bigint FROM pg_class WHERE relkind = 'r' AND relname LIKE 'made%'";
-    let made = client.query(made).await?;
+    let created = "SELECT substr(relname, 5)::bigint FROM pg_class WHERE relkind = 'r' AND relname LIKE 'made%'";
+    let created = client.query(created).await?;
     let state = ledger.0.lock();
     let violation = state.transfers.compare("transfers", &transfers, &transferred);
-    let violation = violation.or_else(|| state.tables.compare("tables", &tables, &made));
+    let violation = violation.or_else(|| state.tables.compare("tables", &tables, &created));
     drop(state);
     if let Some(violation) = violation {
         ledger.record_violation(violation);
@@ -314,17 +320,17 @@ impl Client {
             None => self.connect().await?,
         };
         let mut rows = vec![];
-        let done = run(&mut *session, sql, &mut rows).await;
-        let ended = session.sync(done.is_err()).await;
-        done.and(ended)?;
+        let result = run(&mut *session, sql, &mut rows).await;
+        let sync_result = session.sync(result.is_err()).await;
+        result.and(sync_result)?;
         self.session = Some(session);
         Ok(rows)
     }
 
     async fn connect(&mut self) -> Result<Box<dyn Session>> {
         let availability = self.availability.wait_for(|availability| availability.is_ok()).await;
-        let gone = |_| Error::new(ErrorKind::AdminShutdown, "node has stopped");
-        let database = availability.map_err(gone)?.clone()?;
+        let node_stopped = |_| Error::new(ErrorKind::AdminShutdown, "node has stopped");
+        let database = availability.map_err(node_stopped)?.clone()?;
         database.connect(Startup { user: "atoll".into(), ..Startup::default() }).await
     }
 }
@@ -337,8 +343,8 @@ async fn run(session: &mut dyn Session, sql: &str, rows: &mut Vec<Row>) -> Resul
             Execution::Batches { columns, stream, .. } => {
                 let types: Vec<SqlType> = columns.into_iter().map(|column| column.ty).collect();
                 for batch in stream.try_collect::<Vec<_>>().await? {
-                    for at in 0..batch.num_rows() {
-                        let values = batch.columns().iter().zip(&types).map(|(column, ty)| value_at(column, at, ty));
+                    for index in 0..batch.num_rows() {
+                        let values = batch.columns().iter().zip(&types).map(|(column, ty)| value_at(column, index, ty));
                         rows.push(values.collect::<Result<Row>>()?);
                     }
                 }

@@ -45,77 +45,78 @@ struct Observations {
 
 type Shared = Arc<Mutex<Observations>>;
 
-async fn work(node: u16, availability: AvailabilityWatch, seen: Shared) {
+async fn run_client(node: u16, availability: AvailabilityWatch, observations: Shared) {
     let mut client = Client::new(availability);
     client.wait_for_sites().await;
     loop {
         sleep(Duration::from_millis(300)).await;
-        match step(node, &mut client, &seen).await {
-            Ok(0) => drop(seen.lock().healthy_nodes.insert(node)),
-            Ok(waiting) => seen.lock().last_error = format!("{waiting} replicas are not serving"),
-            Err(error) => seen.lock().last_error = format!("node {node}: {error}"),
+        match step(node, &mut client, &observations).await {
+            Ok(0) => drop(observations.lock().healthy_nodes.insert(node)),
+            Ok(not_serving) => observations.lock().last_error = format!("{not_serving} replicas are not serving"),
+            Err(error) => observations.lock().last_error = format!("node {node}: {error}"),
         }
     }
 }
 
 /// Writes and reads every table, and returns the number of replicas that are not serving.
-async fn step(node: u16, client: &mut Client, seen: &Shared) -> atoll_model::Result<i64> {
-    let next = || seen.lock().pending.last().cloned().filter(|_| node == 1);
+async fn step(node: u16, client: &mut Client, observations: &Shared) -> atoll_model::Result<i64> {
+    let next = || observations.lock().pending.last().cloned().filter(|_| node == 1);
     while let Some(sql) = next() {
         client.query(&sql).await?;
-        seen.lock().pending.pop();
+        observations.lock().pending.pop();
     }
     let mut outcome = Ok(());
     for (table, _) in TABLES {
-        outcome = outcome.and(write(table, client, seen).await).and(read(node, table, client, seen).await);
+        outcome =
+            outcome.and(write(table, client, observations).await).and(read(node, table, client, observations).await);
     }
     outcome?;
     client.number(NOT_SERVING).await
 }
 
-async fn write(table: &'static str, client: &mut Client, seen: &Shared) -> atoll_model::Result<()> {
+async fn write(table: &'static str, client: &mut Client, observations: &Shared) -> atoll_model::Result<()> {
     let id = {
-        let mut seen = seen.lock();
-        seen.last_id += 1;
-        seen.last_id
+        let mut observations = observations.lock();
+        observations.last_id += 1;
+        observations.last_id
     };
     client.query(&format!("INSERT INTO {table} VALUES ({id})")).await?;
-    seen.lock().acknowledged.entry(table).or_default().insert(id);
+    observations.lock().acknowledged.entry(table).or_default().insert(id);
     Ok(())
 }
 
-async fn read(node: u16, table: &str, client: &mut Client, seen: &Shared) -> atoll_model::Result<()> {
-    let expected = seen.lock().acknowledged.get(table).cloned().unwrap_or_default();
-    let found = client.query(&format!("SELECT id FROM {table}")).await?.iter().filter_map(number).collect();
-    let missing: Vec<_> = expected.difference(&found).collect();
+async fn read(node: u16, table: &str, client: &mut Client, observations: &Shared) -> atoll_model::Result<()> {
+    let expected = observations.lock().acknowledged.get(table).cloned().unwrap_or_default();
+    let present = client.query(&format!("SELECT id FROM {table}")).await?.iter().filter_map(number).collect();
+    let missing: Vec<_> = expected.difference(&present).collect();
     if !missing.is_empty() {
-        seen.lock().violation.get_or_insert(format!("{table} at node {node} lacks the rows {missing:?}"));
+        observations.lock().violation.get_or_insert(format!("{table} at node {node} lacks the rows {missing:?}"));
     }
     Ok(())
 }
 
 /// Advances virtual time until `is_done` holds.
-fn until(
+fn run_until_done(
     sim: &mut Sim<'_>,
-    seen: &Shared,
-    what: &str,
+    observations: &Shared,
+    description: &str,
     is_done: impl Fn(&Observations, Duration) -> bool,
 ) -> Result<(), String> {
-    let began = sim.elapsed();
-    while !is_done(&seen.lock(), sim.elapsed() - began) {
-        if sim.elapsed() - began > RECOVERY_TIMEOUT {
-            return Err(format!("timed out waiting for {what}: {}", seen.lock().last_error));
+    let started_at = sim.elapsed();
+    while !is_done(&observations.lock(), sim.elapsed() - started_at) {
+        if sim.elapsed() - started_at > RECOVERY_TIMEOUT {
+            return Err(format!("timed out waiting for {description}: {}", observations.lock().last_error));
         }
         sim.step().map_err(|error| format!("a node exited: {error}"))?;
-        seen.lock().violation.clone().map_or(Ok(()), Err)?;
+        observations.lock().violation.clone().map_or(Ok(()), Err)?;
     }
     Ok(())
 }
 
-fn until_healthy(sim: &mut Sim<'_>, seen: &Shared) -> Result<(), String> {
-    seen.lock().healthy_nodes.clear();
-    until(sim, seen, "all replicas", |seen, _| {
-        seen.pending.is_empty() && seen.healthy_nodes.len() == usize::from(NODES)
+fn run_until_healthy(sim: &mut Sim<'_>, observations: &Shared) -> Result<(), String> {
+    observations.lock().healthy_nodes.clear();
+    run_until_done(sim, observations, "all replicas", |observations, _| {
+        observations.pending.is_empty() && observations.healthy_nodes.len() == usize::from(NODES)
     })
 }
 
@@ -132,20 +133,22 @@ fn replace(to: &Path, from: Option<&Path>) -> Result<(), String> {
 /// Returns the number of acknowledged rows.
 fn simulate(seed: u64) -> Result<usize, String> {
     let mut rng = Rng::new(seed);
-    let (data, seen) = (node::directory().map_err(|error| error.to_string())?, Shared::default());
+    let (data, observations) = (node::directory().map_err(|error| error.to_string())?, Shared::default());
     let mut sim = network(seed, &mut rng);
     for node in 1..=NODES {
-        let (seen, data) = (seen.clone(), data.path().join(name(node)));
+        let (observations, data) = (observations.clone(), data.path().join(name(node)));
         sim.host(name(node), move || {
-            let seen = seen.clone();
-            node::run(node, data.clone(), async move |availability| work(node, availability, seen.clone()).await)
+            let observations = observations.clone();
+            node::run(node, data.clone(), async move |availability| {
+                run_client(node, availability, observations.clone()).await
+            })
         });
     }
     let create = |(table, options)| {
         format!("CREATE TABLE {table} (id bigint PRIMARY KEY) PARTITION BY HASH (id) WITH (fragments = 3, {options})")
     };
-    seen.lock().pending.extend(TABLES.map(create));
-    until_healthy(&mut sim, &seen)?;
+    observations.lock().pending.extend(TABLES.map(create));
+    run_until_healthy(&mut sim, &observations)?;
 
     for round in 0..2 {
         let victim = rng.between(1, u64::from(NODES)) as u16;
@@ -155,28 +158,28 @@ fn simulate(seed: u64) -> Result<usize, String> {
             sim.crash(name(victim));
             replace(&backup, Some(&disk))?;
             sim.bounce(name(victim));
-            until_healthy(&mut sim, &seen)?;
+            run_until_healthy(&mut sim, &observations)?;
         }
         if round > 0 {
-            seen.lock().pending.extend(TABLES.map(|(table, _)| format!("SPLIT FRAGMENT {table}_0")));
-            until_healthy(&mut sim, &seen)?;
+            observations.lock().pending.extend(TABLES.map(|(table, _)| format!("SPLIT FRAGMENT {table}_0")));
+            run_until_healthy(&mut sim, &observations)?;
         }
         tracing::info!(victim, is_restored, "replacing a disk");
         sim.crash(name(victim));
         replace(&disk, is_restored.then_some(&backup))?;
-        let down = Duration::from_millis(rng.between(0, 3000));
-        until(&mut sim, &seen, "the restart", |_, elapsed| elapsed >= down)?;
+        let downtime = Duration::from_millis(rng.between(0, 3000));
+        run_until_done(&mut sim, &observations, "the restart", |_, elapsed| elapsed >= downtime)?;
         sim.bounce(name(victim));
         // A founder with an empty disk must first be contacted by its cluster, so delay the fault.
-        until(&mut sim, &seen, "the fault", |_, elapsed| elapsed >= Duration::from_secs(1))?;
-        let (fault, lasts) = (Fault::random(&mut rng), Duration::from_millis(rng.between(50, 4000)));
-        tracing::info!("for {lasts:?}, {fault}");
+        run_until_done(&mut sim, &observations, "the fault", |_, elapsed| elapsed >= Duration::from_secs(1))?;
+        let (fault, duration) = (Fault::random(&mut rng), Duration::from_millis(rng.between(50, 4000)));
+        tracing::info!("for {duration:?}, {fault}");
         fault.begin(&mut sim);
-        until(&mut sim, &seen, "the end of the fault", |_, elapsed| elapsed >= lasts)?;
+        run_until_done(&mut sim, &observations, "the end of the fault", |_, elapsed| elapsed >= duration)?;
         fault.end(&mut sim);
-        until_healthy(&mut sim, &seen)?;
+        run_until_healthy(&mut sim, &observations)?;
     }
-    let rows = seen.lock().acknowledged.values().map(BTreeSet::len).sum();
+    let rows = observations.lock().acknowledged.values().map(BTreeSet::len).sum();
     Ok(rows)
 }
 

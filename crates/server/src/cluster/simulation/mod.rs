@@ -44,12 +44,12 @@ enum Fault {
 
 impl Fault {
     fn random(rng: &mut Rng) -> Fault {
-        let one = rng.between(1, u64::from(NODES)) as u16;
-        let other = (one + rng.below(usize::from(NODES) - 1) as u16) % NODES + 1;
+        let first = rng.between(1, u64::from(NODES)) as u16;
+        let other = (first + rng.below(usize::from(NODES) - 1) as u16) % NODES + 1;
         match rng.below(4) {
-            0 | 1 => Fault::Killed(one),
-            2 => Fault::Partitioned(one, other, rng.chance(300)),
-            _ => Fault::Held(one, other),
+            0 | 1 => Fault::Killed(first),
+            2 => Fault::Partitioned(first, other, rng.chance(300)),
+            _ => Fault::Held(first, other),
         }
     }
 
@@ -58,7 +58,7 @@ impl Fault {
             Fault::Killed(node) => sim.crash(name(node)),
             Fault::Partitioned(from, to, false) => sim.partition(name(from), name(to)),
             Fault::Partitioned(from, to, true) => sim.partition_oneway(name(from), name(to)),
-            Fault::Held(one, other) => sim.hold(name(one), name(other)),
+            Fault::Held(first, other) => sim.hold(name(first), name(other)),
         }
     }
 
@@ -66,7 +66,7 @@ impl Fault {
         match *self {
             Fault::Killed(node) => sim.bounce(name(node)),
             Fault::Partitioned(from, to, _) => sim.repair(name(from), name(to)),
-            Fault::Held(one, other) => sim.release(name(one), name(other)),
+            Fault::Held(first, other) => sim.release(name(first), name(other)),
         }
     }
 }
@@ -77,7 +77,7 @@ impl std::fmt::Display for Fault {
             Fault::Killed(node) => write!(f, "node {node} is killed"),
             Fault::Partitioned(from, to, false) => write!(f, "nodes {from} and {to} are partitioned"),
             Fault::Partitioned(from, to, true) => write!(f, "messages from node {from} to node {to} are dropped"),
-            Fault::Held(one, other) => write!(f, "messages between nodes {one} and {other} are held"),
+            Fault::Held(first, other) => write!(f, "messages between nodes {first} and {other} are held"),
         }
     }
 }
@@ -86,14 +86,14 @@ impl std::fmt::Display for Fault {
 fn run_until(
     sim: &mut Sim<'_>,
     ledger: &Ledger,
-    within: Duration,
-    what: &str,
+    timeout: Duration,
+    description: &str,
     condition: impl Fn(&Ledger) -> bool,
 ) -> Result<(), String> {
-    let end = sim.elapsed() + within;
+    let end = sim.elapsed() + timeout;
     while !condition(ledger) {
         if sim.elapsed() >= end {
-            return Err(format!("timed out after {within:?} waiting for {what}\n{}", ledger.status_report()));
+            return Err(format!("timed out after {timeout:?} waiting for {description}\n{}", ledger.status_report()));
         }
         sim.step().map_err(|error| format!("a node exited: {error}"))?;
         ledger.check()?;
@@ -120,32 +120,32 @@ fn simulate(seed: u64) -> Result<Counts, String> {
         sim.host(name(node), move || {
             let ledger = ledger.clone();
             node::run(node, data.clone(), async move |availability| {
-                client::work(node, availability, ledger.clone()).await
+                client::run_clients(node, availability, ledger.clone()).await
             })
         });
     }
     run_until(&mut sim, &ledger, RECOVERY_TIMEOUT, "the first transfer", |ledger| ledger.transfers() > 0)?;
 
-    let (began, mut faults) = (sim.elapsed(), Vec::<(Duration, Fault)>::new());
-    let mut next = began;
-    while sim.elapsed() < began + FAULT_PHASE_DURATION {
+    let (started_at, mut faults) = (sim.elapsed(), Vec::<(Duration, Fault)>::new());
+    let mut next_fault_at = started_at;
+    while sim.elapsed() < started_at + FAULT_PHASE_DURATION {
         let now = sim.elapsed();
-        if next <= now {
-            next = now + Duration::from_millis(rng.between(500, 6000));
+        if next_fault_at <= now {
+            next_fault_at = now + Duration::from_millis(rng.between(500, 6000));
             let fault = Fault::random(&mut rng);
             // Kill only one process at a time. With two, a fragment could lose both replicas for a while, which this
             // test does not cover.
-            let is_dead = faults.iter().any(|(_, other)| matches!(other, Fault::Killed(_)));
-            if !(is_dead && matches!(fault, Fault::Killed(_))) {
-                let lasts = Duration::from_millis(rng.between(50, 8000));
-                tracing::info!("{:?}: for {lasts:?}, {fault}", now - began);
+            let has_killed_node = faults.iter().any(|(_, other)| matches!(other, Fault::Killed(_)));
+            if !(has_killed_node && matches!(fault, Fault::Killed(_))) {
+                let duration = Duration::from_millis(rng.between(50, 8000));
+                tracing::info!("{:?}: for {duration:?}, {fault}", now - started_at);
                 fault.begin(&mut sim);
-                faults.push((now + lasts, fault));
+                faults.push((now + duration, fault));
             }
         }
-        for (_, over) in faults.extract_if(.., |(end, _)| *end <= now) {
-            tracing::info!("{:?}: fault ended: {over}", now - began);
-            over.end(&mut sim);
+        for (_, ended_fault) in faults.extract_if(.., |(end, _)| *end <= now) {
+            tracing::info!("{:?}: fault ended: {ended_fault}", now - started_at);
+            ended_fault.end(&mut sim);
         }
         sim.step().map_err(|error| format!("a node exited: {error}"))?;
         ledger.check()?;
@@ -154,7 +154,7 @@ fn simulate(seed: u64) -> Result<Counts, String> {
     faults.iter().for_each(|(_, fault)| fault.end(&mut sim));
     ledger.enter(Phase::Recovery);
     run_until(&mut sim, &ledger, RECOVERY_TIMEOUT, "recovery of all nodes", |ledger| {
-        ledger.settled() == usize::from(NODES)
+        ledger.recovered_count() == usize::from(NODES)
     })?;
     Ok(ledger.counts())
 }
@@ -202,7 +202,7 @@ fn run_with_logs<T: Send + 'static>(
 }
 
 #[test]
-fn money_is_neither_lost_nor_made() -> Result<(), String> {
+fn transfers_preserve_total_balance() -> Result<(), String> {
     let campaign = Campaign {
         package: "atoll-server",
         target: "--lib",

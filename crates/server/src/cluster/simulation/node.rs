@@ -13,7 +13,7 @@ use atoll_storage::{Store, StoreOptions};
 use tempfile::TempDir;
 use turmoil::net::{TcpListener, TcpStream};
 
-use crate::cluster::{self, AvailabilityWatch, Member};
+use crate::cluster::{self, AvailabilityWatch, RunningNode};
 use crate::config::{ClusterConfig, ServeConfig};
 use crate::units::Span;
 
@@ -51,8 +51,11 @@ impl Sockets for SimulatedSockets {
         Ok(Box::new(connected.map_err(|error| io::Error::new(io::ErrorKind::TimedOut, error))?))
     }
 
-    async fn listen(&self, at: SocketAddr) -> io::Result<Box<dyn Listener>> {
-        Ok(Box::new(SimulatedListener(TcpListener::bind((Ipv4Addr::UNSPECIFIED, at.port())).await?, at)))
+    async fn listen(&self, bind_address: SocketAddr) -> io::Result<Box<dyn Listener>> {
+        Ok(Box::new(SimulatedListener(
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, bind_address.port())).await?,
+            bind_address,
+        )))
     }
 }
 
@@ -72,11 +75,11 @@ impl Listener for SimulatedListener {
 
 /// A guard that simulates a crash when dropped. Dropping it also breaks the reference cycles that would keep the store
 /// open, because the next incarnation must open the store.
-struct Process(Member);
+struct Process(RunningNode);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.0.running.abort();
+        self.0.startup_task.abort();
         if let Some(terms) = self.0.process.terms.get() {
             terms.services.transactions.clear();
             let sessions = terms.sessions.lock().take();
@@ -99,7 +102,7 @@ pub async fn run(node: u16, data: PathBuf, clients: impl AsyncFn(AvailabilityWat
     }
 }
 
-async fn start(node: u16, data: PathBuf) -> Result<(Member, AvailabilityWatch), Box<dyn std::error::Error>> {
+async fn start(node: u16, data: PathBuf) -> Result<(RunningNode, AvailabilityWatch), Box<dyn std::error::Error>> {
     let options = StoreOptions { virtual_time: true, workers: 1, disk_reserve: 0, ..StoreOptions::default() };
     let store = Arc::new(Store::open(&data, options)?);
     let config = ServeConfig {
@@ -111,7 +114,7 @@ async fn start(node: u16, data: PathBuf) -> Result<(Member, AvailabilityWatch), 
         ..ServeConfig::default()
     };
     let (mut member, availability) =
-        cluster::begin(&config, NodeId(node), store, Arc::new(SimulatedSockets), None).await?;
+        cluster::start_without_listeners(&config, NodeId(node), store, Arc::new(SimulatedSockets), None).await?;
     member.until_started().await?;
     Ok((member, availability))
 }

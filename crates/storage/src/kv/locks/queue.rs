@@ -79,9 +79,10 @@ impl Queue {
 
     /// Appends the IDs of the owners that block `owner` in this queue.
     pub(super) fn blockers(&self, owner: u64, out: &mut Vec<u64>) {
-        for (at, waiter) in self.waiters.iter().enumerate().filter(|(_, w)| w.owner.id == owner) {
+        for (position, waiter) in self.waiters.iter().enumerate().filter(|(_, w)| w.owner.id == owner) {
             let holders = self.holders().filter(|(o, m)| o.id != owner && waiter.mode.conflicts(*m)).map(|(o, _)| o.id);
-            let ahead = self.waiters.iter().take(at).filter(|w| w.owner.id != owner && waiter.mode.conflicts(w.mode));
+            let ahead =
+                self.waiters.iter().take(position).filter(|w| w.owner.id != owner && waiter.mode.conflicts(w.mode));
             out.extend(holders.chain(ahead.map(|w| w.owner.id)));
         }
     }

@@ -50,7 +50,7 @@ impl Ranges {
         }
     }
 
-    pub(super) fn of(&self, owner: Holder) -> Vec<LockedRange> {
+    pub(super) fn owned_by(&self, owner: Holder) -> Vec<LockedRange> {
         self.0.iter().filter(|(o, _)| *o == owner).map(|(_, range)| range.clone()).collect()
     }
 

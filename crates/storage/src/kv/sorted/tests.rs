@@ -47,10 +47,10 @@ fn pairs<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Pairs {
     entries.map(|(key, payload)| (key.to_vec(), payload.map(<[u8]>::to_vec))).collect()
 }
 
-fn within(map: &SortedMap, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Pairs {
+fn scan_range(map: &SortedMap, lower: Bound<&[u8]>, upper: Bound<&[u8]>, reverse: bool) -> Pairs {
     let cursor = Cursor::new(Arc::new(map.clone()), lower, upper);
-    let own = |(key, payload): (Slice, Option<Slice>)| (key.to_vec(), payload.map(|payload| payload.to_vec()));
-    if reverse { cursor.rev().map(own).collect() } else { cursor.map(own).collect() }
+    let to_owned = |(key, payload): (Slice, Option<Slice>)| (key.to_vec(), payload.map(|payload| payload.to_vec()));
+    if reverse { cursor.rev().map(to_owned).collect() } else { cursor.map(to_owned).collect() }
 }
 
 fn expected(model: &Model, lower: Bound<&[u8]>, upper: Bound<&[u8]>) -> Pairs {
@@ -75,13 +75,16 @@ fn set(map: &mut SortedMap, model: &mut Model, key: Vec<u8>, payload: Option<Vec
 /// Asserts the map's internal invariants.
 fn check(map: &SortedMap) {
     let mut bytes = 0;
-    for (at, DirectoryEntry { from, page }) in map.pages.iter().enumerate() {
-        assert!(!page.slots.is_empty(), "page {at} is empty");
-        assert!(at == 0 || from.as_ref() <= page.first_key(), "page {at} begins before its fence");
-        assert!(at == 0 || map.pages[at - 1].page.last_key() < from.as_ref(), "page {at} has its fence too low");
-        assert!(page.records.len() <= PAGE_BYTES || page.slots.len() == 1, "page {at} is too large");
+    for (index, DirectoryEntry { fence_key, page }) in map.pages.iter().enumerate() {
+        assert!(!page.slots.is_empty(), "page {index} is empty");
+        assert!(index == 0 || fence_key.as_ref() <= page.first_key(), "page {index} begins before its fence");
+        assert!(
+            index == 0 || map.pages[index - 1].page.last_key() < fence_key.as_ref(),
+            "page {index} has its fence too low"
+        );
+        assert!(page.records.len() <= PAGE_BYTES || page.slots.len() == 1, "page {index} is too large");
         let live: usize = page.entries().map(|(key, payload)| key.len() + payload.map_or(0, <[u8]>::len)).sum();
-        assert_eq!(live + page.garbage, page.records.len(), "garbage of page {at}");
+        assert_eq!(live + page.garbage, page.records.len(), "garbage of page {index}");
         bytes += page.bytes();
     }
     assert_eq!(map.bytes(), bytes);
@@ -95,15 +98,15 @@ proptest! {
     #[test]
     fn behaves_as_a_map(
         steps in prop::collection::vec(step(), 1..150),
-        frozen in 0..150usize,
+        snapshot_step in 0..150usize,
         ranges in prop::collection::vec((key(), key()), 8),
         count in 1..9usize,
     ) {
         let (mut map, mut model) = (SortedMap::default(), Model::new());
-        let mut copy = None;
+        let mut snapshot = None;
         for (step_index, step) in steps.into_iter().enumerate() {
-            if step_index == frozen {
-                copy = Some((map.clone(), model.clone()));
+            if step_index == snapshot_step {
+                snapshot = Some((map.clone(), model.clone()));
             }
             match step {
                 Step::Run(from, count, length) => {
@@ -121,8 +124,8 @@ proptest! {
             }
             check(&map);
         }
-        let (copy, then) = copy.unwrap_or_else(|| (map.clone(), model.clone()));
-        for (map, model) in [(&map, &model), (&copy, &then)] {
+        let (snapshot, snapshot_model) = snapshot.unwrap_or_else(|| (map.clone(), model.clone()));
+        for (map, model) in [(&map, &model), (&snapshot, &snapshot_model)] {
             let all: Pairs = model.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
             prop_assert_eq!(map.len(), all.len());
             prop_assert_eq!(map.is_empty(), all.is_empty());
@@ -142,10 +145,10 @@ proptest! {
             for (a, b) in &ranges {
                 for lower in [Bound::Included(a.as_slice()), Bound::Excluded(a), Bound::Unbounded] {
                     for upper in [Bound::Included(b.as_slice()), Bound::Excluded(b), Bound::Unbounded] {
-                        let mut wanted = expected(model, lower, upper);
-                        prop_assert_eq!(&within(map, lower, upper, false), &wanted);
-                        wanted.reverse();
-                        prop_assert_eq!(&within(map, lower, upper, true), &wanted);
+                        let mut expected_pairs = expected(model, lower, upper);
+                        prop_assert_eq!(&scan_range(map, lower, upper, false), &expected_pairs);
+                        expected_pairs.reverse();
+                        prop_assert_eq!(&scan_range(map, lower, upper, true), &expected_pairs);
                     }
                 }
             }

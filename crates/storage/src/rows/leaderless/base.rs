@@ -31,13 +31,13 @@ impl LeaderlessReplica {
             return Ok(true);
         }
         let mut state = self.replica_state_in(&view)?;
-        if state.role == ReplicaRole::Void || !state.clock.covers(&state.horizon) {
+        if state.role == ReplicaRole::Invalid || !state.clock.covers(&state.horizon) {
             return Ok(false);
         }
         let mut rows = scan_prefix(&view, &self.key(ROWS, &[]));
-        let (mut examined, mut is_found) = (0_usize, false);
-        while !is_found && let Some((key, _)) = rows.next().transpose()? {
-            is_found = match view.get(&self.key(VERSIONS, &key[KEY_PREFIX_LEN..]))? {
+        let (mut examined, mut has_base_rows) = (0_usize, false);
+        while !has_base_rows && let Some((key, _)) = rows.next().transpose()? {
+            has_base_rows = match view.get(&self.key(VERSIONS, &key[KEY_PREFIX_LEN..]))? {
                 Some(stored) => decode::<EncodedVersion>(stored.payload())?.stamp() == 0,
                 None => true,
             };
@@ -51,7 +51,7 @@ impl LeaderlessReplica {
         }
         let txn = self.store.begin(TxnOptions { synchronous_commit: false, ..TxnOptions::default() });
         txn.put(&self.space, &self.key(BASE_CHECKED, &[]), &[])?;
-        if is_found {
+        if has_base_rows {
             for clock in [&mut state.clock, &mut state.horizon, &mut state.logged_since] {
                 clock.raise(Clock::BASE, 1);
             }

@@ -1,7 +1,7 @@
 //! Garbage collection for a replica: truncates the log, purges tombstones and expired records, or clears all data.
 //!
 //! Invariant: data is deleted in or after the commit that records the deletion in the replica state. Only the commit
-//! that marks a replica invalid ([`ReplicaRole::Void`]) must be durable.
+//! that marks a replica invalid ([`ReplicaRole::Invalid`]) must be durable.
 
 use super::merge::MERGE_LOCK_TIMEOUT;
 use super::{BASE_CHECKED, EncodedVersion, LOG, LeaderlessReplica, ROWS, TOMBSTONES, TRUST, VERSIONS};
@@ -23,15 +23,19 @@ const LOST_UPDATE_RETENTION_MICROS: u64 = 30 * 24 * 3600 * 1_000_000;
 /// Maximum number of lost-update records per table. The oldest are deleted first.
 const MAX_LOST_UPDATES: usize = 100_000;
 
-fn begin(store: &Store) -> Txn {
+fn begin_async_commit(store: &Store) -> Txn {
     store.begin(TxnOptions { synchronous_commit: false, ..TxnOptions::default() })
 }
 
 /// Deletes keys in batches. No transaction may still write to these keys.
-async fn delete(store: &Store, space: &Arc<Space>, keys: impl Iterator<Item = Result<fjall::Slice>>) -> Result<()> {
+async fn delete_keys(
+    store: &Store,
+    space: &Arc<Space>,
+    keys: impl Iterator<Item = Result<fjall::Slice>>,
+) -> Result<()> {
     let mut keys = keys.peekable();
     while keys.peek().is_some() {
-        let txn = begin(store);
+        let txn = begin_async_commit(store);
         keys.by_ref().take(DELETE_BATCH_SIZE).try_for_each(|key| txn.delete(space, &key?))?;
         txn.commit().await?;
     }
@@ -46,32 +50,34 @@ impl LeaderlessReplica {
     /// Fails if the write fails.
     pub async fn collect_garbage(&self, limits: &GcBounds) -> Result<bool> {
         let (mut state, _) = self.replica_state()?;
-        let before = state.logged_since.clone();
-        if !before.covers(&limits.log) {
+        let old_log_start = state.logged_since.clone();
+        if !old_log_start.covers(&limits.log) {
             state.logged_since.join(&limits.log.meet(&state.clock));
-            let txn = begin(&self.store);
+            let txn = begin_async_commit(&self.store);
             self.put_replica_state(&txn, &state)?;
             txn.commit().await?;
-            self.drop_log(&before, &state.logged_since).await?;
+            self.truncate_log(&old_log_start, &state.logged_since).await?;
         }
         let Some((until, floor)) = &limits.deletions else { return Ok(true) };
         state.floor.join(floor);
-        let is_old = |timestamp: Option<u64>| timestamp.is_some_and(|timestamp| timestamp <= *until);
-        let all = scan_prefix(&self.view(), &self.key(TOMBSTONES, &[]));
-        let mut old =
-            all.filter(|entry| entry.as_ref().map_or(true, |(_, stored)| is_old(stored.timestamp()))).peekable();
+        let is_purgeable = |timestamp: Option<u64>| timestamp.is_some_and(|timestamp| timestamp <= *until);
+        let tombstones = scan_prefix(&self.view(), &self.key(TOMBSTONES, &[]));
+        let mut purgeable = tombstones
+            .filter(|entry| entry.as_ref().map_or(true, |(_, stored)| is_purgeable(stored.timestamp())))
+            .peekable();
         let mut purged_all = true;
-        while old.peek().is_some() {
-            let txn = begin(&self.store);
-            for entry in old.by_ref().take(DELETE_BATCH_SIZE) {
+        while purgeable.peek().is_some() {
+            let txn = begin_async_commit(&self.store);
+            for entry in purgeable.by_ref().take(DELETE_BATCH_SIZE) {
                 let (key, _) = entry?;
                 if !self.lock_row(&txn, &key[KEY_PREFIX_LEN..], LockWait::Never).await? {
                     purged_all = false;
                     continue;
                 }
                 // The row may have been written and deleted again since the scan.
-                if let Some(stored) = txn.latest(&self.space, &key)?.filter(|stored| is_old(stored.timestamp())) {
-                    state.forgotten = state.forgotten.max(decode::<EncodedVersion>(stored.payload())?.stamp());
+                if let Some(stored) = txn.latest(&self.space, &key)?.filter(|stored| is_purgeable(stored.timestamp())) {
+                    state.max_purged_stamp =
+                        state.max_purged_stamp.max(decode::<EncodedVersion>(stored.payload())?.stamp());
                     txn.delete(&self.space, &key)?;
                 }
             }
@@ -82,11 +88,11 @@ impl LeaderlessReplica {
     }
 
     /// Deletes the log entries later than `after`, up to and including `until`.
-    pub(super) async fn drop_log(&self, after: &Clock, until: &Clock) -> Result<()> {
+    pub(super) async fn truncate_log(&self, after: &Clock, until: &Clock) -> Result<()> {
         let view = self.view();
-        let of = |(origin, until)| self.scan_log(&view, origin, after.get(origin) + 1, until, false);
-        let entries = until.iter().map(of).collect::<Vec<_>>().into_iter().flatten();
-        delete(&self.store, &self.space, entries.map(|entry| entry.map(|(key, _)| key))).await
+        let scan_origin = |(origin, until)| self.scan_log(&view, origin, after.get(origin) + 1, until, false);
+        let entries = until.iter().map(scan_origin).collect::<Vec<_>>().into_iter().flatten();
+        delete_keys(&self.store, &self.space, entries.map(|entry| entry.map(|(key, _)| key))).await
     }
 
     /// Counts the replica's tombstones.
@@ -97,32 +103,33 @@ impl LeaderlessReplica {
         scan_prefix(&self.view(), &self.key(TOMBSTONES, &[])).try_fold(0, |count, entry| entry.map(|_| count + 1))
     }
 
-    /// Durably marks the replica as [`ReplicaRole::Void`].
+    /// Durably marks the replica as [`ReplicaRole::Invalid`].
     ///
     /// # Errors
     /// Fails if the write fails.
-    pub async fn mark_void(&self) -> Result<()> {
+    pub async fn mark_invalid(&self) -> Result<()> {
         let txn = self.store.begin(TxnOptions::default());
-        self.put_replica_state(&txn, &ReplicaProgress { role: ReplicaRole::Void, ..self.replica_state()?.0 })?;
+        self.put_replica_state(&txn, &ReplicaProgress { role: ReplicaRole::Invalid, ..self.replica_state()?.0 })?;
         txn.commit().await.map(drop)
     }
 
     /// Marks the replica invalid and empties it, before it is rebuilt from a replica whose clock is `source`. Local
     /// writes that the source has not received are recorded as lost updates.
     pub async fn clear(&self, source: &Clock) -> Result<()> {
-        self.mark_void().await?;
+        self.mark_invalid().await?;
         // Wait for transactions that wrote to the replica before it was marked invalid.
-        self.lock_replica(&begin(&self.store), LockMode::Exclusive, LockWait::Timeout(MERGE_LOCK_TIMEOUT)).await?;
+        self.lock_replica(&begin_async_commit(&self.store), LockMode::Exclusive, LockWait::Timeout(MERGE_LOCK_TIMEOUT))
+            .await?;
         let view = self.view();
         let mut unsent = self.scan_log(&view, self.site, source.get(self.site) + 1, u64::MAX, false).peekable();
         while unsent.peek().is_some() {
-            let txn = begin(&self.store);
+            let txn = begin_async_commit(&self.store);
             for entry in unsent.by_ref().take(DELETE_BATCH_SIZE) {
                 let (entry, _) = entry?;
                 match parse_log_key(&entry)? {
                     (_, TransferItemKind::Row, key) => {
-                        let loss = self.latest_version(&txn, key)?.0.discard_last_write(self.rules()?, key);
-                        loss.map(|loss| self.record_lost_update(&txn, key, &loss)).transpose()?;
+                        let lost_update = self.latest_version(&txn, key)?.0.discard_last_write(self.rules()?, key);
+                        lost_update.map(|lost_update| self.record_lost_update(&txn, key, &lost_update)).transpose()?;
                     }
                     // The request's writes are discarded, so it no longer counts as executed.
                     (_, TransferItemKind::Request, key) => {
@@ -140,20 +147,20 @@ impl LeaderlessReplica {
             self.store.purge(&self.space, &self.key(index, &[]), 0).await?;
         }
         self.store.reset_size(&self.space, self.fragment);
-        let txn = begin(&self.store);
-        self.delete_outdated_shape(&txn)?;
-        self.put_replica_state(&txn, &ReplicaProgress { role: ReplicaRole::Void, ..ReplicaProgress::default() })?;
+        let txn = begin_async_commit(&self.store);
+        self.delete_outdated_fingerprint(&txn)?;
+        self.put_replica_state(&txn, &ReplicaProgress { role: ReplicaRole::Invalid, ..ReplicaProgress::default() })?;
         txn.commit().await.map(drop)
     }
 
     /// Deletes all data of a stand-in replica, which only holds writes for hinted handoff.
     pub async fn discard(&self) -> Result<()> {
-        self.mark_void().await?;
+        self.mark_invalid().await?;
         self.store.purge(&self.space, &self.fragment.to_be_bytes(), 0).await?;
         self.store.reset_size(&self.space, self.fragment);
-        let txn = begin(&self.store);
+        let txn = begin_async_commit(&self.store);
         txn.delete(&self.space, &self.key(super::REPLICA_STATE, &[]))?;
-        txn.count(&self.space, self.fragment, 0, 0);
+        txn.record_size_change(&self.space, self.fragment, 0, 0);
         txn.commit().await.map(drop)
     }
 
@@ -164,36 +171,41 @@ impl LeaderlessReplica {
     ///
     /// # Errors
     /// Fails if the write fails.
-    pub async fn expire(
+    pub async fn delete_expired_records(
         store: &Store,
         space: &Arc<Space>,
-        exists: &(dyn Fn(RelationId) -> bool + Sync),
+        table_exists: &(dyn Fn(RelationId) -> bool + Sync),
         replicated_until: &(dyn Fn(FragmentId) -> Option<u64> + Sync),
     ) -> Result<()> {
-        let view = begin(store).view(space);
-        let (now, wall) = (view.timestamp(), super::wall_clock());
+        let view = begin_async_commit(store).view(space);
+        let (now, wall_time) = (view.timestamp(), super::wall_clock());
         let table_of =
             |key: &[u8]| key.get(KEY_PREFIX_LEN..).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes);
-        let is_dropped = |key: &[u8]| table_of(key).is_none_or(|table| !exists(RelationId(table)));
+        let is_dropped = |key: &[u8]| table_of(key).is_none_or(|table| !table_exists(RelationId(table)));
         let requests = scan_prefix(&view, &key_prefix(0, TransferItemKind::Request as u16)).filter(|entry| {
             let Ok((key, stored)) = entry else { return true };
             let until =
                 requests::fragment_of(key).and_then(|fragment| replicated_until(FragmentId(fragment))).unwrap_or(now);
-            is_dropped(key) || stored.timestamp().is_some_and(|at| at <= until && at + REQUEST_RETENTION_MICROS < wall)
+            is_dropped(key)
+                || stored.timestamp().is_some_and(|committed_at| {
+                    committed_at <= until && committed_at + REQUEST_RETENTION_MICROS < wall_time
+                })
         });
-        delete(store, space, requests.map(|entry| entry.map(|(key, _)| key))).await?;
+        delete_keys(store, space, requests.map(|entry| entry.map(|(key, _)| key))).await?;
         let (from, to) =
             (key_prefix(0, TransferItemKind::Loss as u16), key_prefix(0, TransferItemKind::Loss as u16 + 1));
         let newest_first = view.scan(std::ops::Bound::Included(&from), std::ops::Bound::Excluded(&to), true);
         let (mut table, mut count) = (None, 0);
-        let losses = newest_first.filter(|entry| {
+        let expired_lost_updates = newest_first.filter(|entry| {
             let Ok((key, stored)) = entry else { return true };
             count = if table == table_of(key) { count + 1 } else { 1 };
             table = table_of(key);
             is_dropped(key)
                 || count > MAX_LOST_UPDATES
-                || stored.timestamp().is_some_and(|at| at + LOST_UPDATE_RETENTION_MICROS < wall)
+                || stored
+                    .timestamp()
+                    .is_some_and(|committed_at| committed_at + LOST_UPDATE_RETENTION_MICROS < wall_time)
         });
-        delete(store, space, losses.map(|entry| entry.map(|(key, _)| key))).await
+        delete_keys(store, space, expired_lost_updates.map(|entry| entry.map(|(key, _)| key))).await
     }
 }

@@ -27,18 +27,18 @@ impl LeaderlessReplica {
     /// `LockTimeout` if a row stays locked. Also fails if the write fails.
     pub async fn merge(&self, request: &TransferRequest, header: &TransferHeader, chunk: TransferChunk) -> Result<()> {
         let view = self.view();
-        self.check_shape(&view, header.shape)?;
-        let mut replica_state = self.recorded_state(&view)?;
+        self.check_schema_fingerprint(&view, header.fingerprint)?;
+        let mut replica_state = self.read_stored_state(&view)?;
         drop(view);
         // The comparison with `floor` prevents delayed transfers and old stand-ins from resurrecting a row whose
         // tombstone was purged.
         let needs_full_transfer =
-            replica_state.role == ReplicaRole::Void && matches!(request, TransferRequest::Since(_));
-        if needs_full_transfer || !header.standing.clock.covers(&replica_state.floor) {
+            replica_state.role == ReplicaRole::Invalid && matches!(request, TransferRequest::Since(_));
+        if needs_full_transfer || !header.progress.clock.covers(&replica_state.floor) {
             let message = format!("replica transfer for table \"{}\" is out of date", self.codec.table().name);
             return Err(Error::new(ErrorKind::SerializationFailure, message));
         }
-        replica_state.horizon.join(&header.standing.horizon);
+        replica_state.horizon.join(&header.progress.horizon);
         let (mut txn, mut blocked) = (self.store.begin(TxnOptions::default()), vec![]);
         for item in &chunk.items {
             if !self.merge_item(&txn, LockWait::Never, replica_state.role, header, item).await? {
@@ -55,30 +55,30 @@ impl LeaderlessReplica {
         if chunk.is_last {
             self.finish_transfer(&mut replica_state, request, header);
             if *request == TransferRequest::Everything {
-                self.put_trust(&txn)?;
+                self.put_trust_record(&txn)?;
             }
         }
         self.put_replica_state(&txn, &replica_state)?;
         txn.commit().await?;
         // Truncate the log only after the commit, because transfers that start from the previous replica state still
         // need these entries.
-        self.drop_log(&logged_since, &replica_state.logged_since).await
+        self.truncate_log(&logged_since, &replica_state.logged_since).await
     }
 
     fn finish_transfer(&self, replica_state: &mut ReplicaProgress, request: &TransferRequest, header: &TransferHeader) {
-        let sender = &header.standing;
-        if header.is_whole {
+        let sender = &header.progress;
+        if header.is_full {
             // The changes in a full transfer are not added to the local log.
             replica_state.logged_since.join(&sender.clock);
         }
         if !matches!(request, TransferRequest::Since(_)) {
             replica_state.logged_since.join(&sender.logged_since);
-            (replica_state.floor, replica_state.forgotten) = (sender.floor.clone(), sender.forgotten);
+            (replica_state.floor, replica_state.max_purged_stamp) = (sender.floor.clone(), sender.max_purged_stamp);
         }
         replica_state.clock.join(&sender.clock);
         replica_state.merged_at = self.store.timestamp();
-        let stands_in = *request == TransferRequest::Log || replica_state.role == ReplicaRole::StandIn;
-        replica_state.role = if stands_in { ReplicaRole::StandIn } else { ReplicaRole::Whole };
+        let is_stand_in = *request == TransferRequest::Log || replica_state.role == ReplicaRole::StandIn;
+        replica_state.role = if is_stand_in { ReplicaRole::StandIn } else { ReplicaRole::Complete };
     }
 
     /// Merges one item. Returns false, without changing anything, if another transaction holds a required lock.
@@ -98,7 +98,7 @@ impl LeaderlessReplica {
         // Log the item even if it changed nothing here, because this replica may be a third replica's only source for
         // it.
         for origin in item.origins.iter().filter(|_| is_merged) {
-            let position = header.standing.clock.get(*origin).to_be_bytes();
+            let position = header.progress.clock.get(*origin).to_be_bytes();
             txn.put(
                 &self.space,
                 &[&self.log_prefix(*origin)[..], &position, &[item.kind as u8], &item.key].concat(),
@@ -113,18 +113,19 @@ impl LeaderlessReplica {
             return Ok(false);
         }
         let (rules, (mut version, old)) = (self.rules()?, self.latest_version(txn, &item.key)?);
-        let before = PriorRowState::of(&version, old.as_ref());
+        let prior_state = PriorRowState::of(&version, old.as_ref());
         if !version.join(self.decode_version(&decode::<EncodedVersion>(&item.state)?)?) {
             return Ok(true);
         }
         let new = version.visible_row(rules);
-        self.put_version(txn, &item.key, before, &version, new.is_some())?;
+        self.put_version(txn, &item.key, prior_state, &version, new.is_some())?;
         self.replace_visible_row(txn, old, new).await?;
         // Only replicas that serve reads record lost updates. They detect every lost update that a stand-in or a new
         // replica would detect.
-        for loss in version.losses(rules).iter().filter(|_| matches!(role, ReplicaRole::Untouched | ReplicaRole::Whole))
+        for lost_update in
+            version.losses(rules).iter().filter(|_| matches!(role, ReplicaRole::Initial | ReplicaRole::Complete))
         {
-            if let Some(key) = self.record_lost_update(txn, &item.key, loss)? {
+            if let Some(key) = self.record_lost_update(txn, &item.key, lost_update)? {
                 self.log_local_change(txn, TransferItemKind::Loss, &key)?;
             }
         }
@@ -134,11 +135,16 @@ impl LeaderlessReplica {
     /// Records a lost update of a row. If the record is new, returns its key:
     /// `[stamp][site][hash of the row key and the columns]`. Records are immutable: if more columns of the same write
     /// are overwritten later, a separate record is written.
-    pub(super) fn record_lost_update(&self, txn: &Txn, row: &[u8], loss: &DiscardedWrite) -> Result<Option<Vec<u8>>> {
-        let columns: Vec<&String> = loss.lost.iter().flatten().map(|(column, _)| column).collect();
+    pub(super) fn record_lost_update(
+        &self,
+        txn: &Txn,
+        row: &[u8],
+        lost_update: &DiscardedWrite,
+    ) -> Result<Option<Vec<u8>>> {
+        let columns: Vec<&String> = lost_update.lost.iter().flatten().map(|(column, _)| column).collect();
         let hash = xxhash_rust::xxh3::xxh3_64(&encode(&(row, columns))?).to_be_bytes();
-        let key = [&loss.dot.stamp.to_be_bytes()[..], &loss.dot.site.0.to_be_bytes(), &hash].concat();
-        Ok(self.put_lost_update(txn, &key, &encode(&(loss, wall_clock()))?)?.then_some(key))
+        let key = [&lost_update.dot.stamp.to_be_bytes()[..], &lost_update.dot.site.0.to_be_bytes(), &hash].concat();
+        Ok(self.put_lost_update(txn, &key, &encode(&(lost_update, wall_clock()))?)?.then_some(key))
     }
 
     fn put_lost_update(&self, txn: &Txn, key: &[u8], state: &[u8]) -> Result<bool> {

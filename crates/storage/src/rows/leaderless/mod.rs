@@ -47,7 +47,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const ROWS: u16 = 0;
 const BASE_CHECKED: u16 = 0xFFF9;
 const TRUST: u16 = 0xFFFA;
-const SHAPE: u16 = 0xFFFB;
+const SCHEMA_FINGERPRINT: u16 = 0xFFFB;
 const VERSIONS: u16 = 0xFFFC;
 const TOMBSTONES: u16 = 0xFFFD;
 const LOG: u16 = 0xFFFE;
@@ -93,29 +93,31 @@ impl LeaderlessReplica {
     ///
     /// # Errors
     /// Fails if the write fails.
-    pub async fn redefine(&self, txn: &Txn, wait: LockWait, before: &Table) -> Result<()> {
+    pub async fn record_schema_change(&self, txn: &Txn, wait: LockWait, old_table: &Table) -> Result<()> {
         let table = self.codec.table();
         let has_siblings = table.leaderless().is_some_and(|options| options.conflict == Conflict::Vector);
         let names = |table: &Table| table.columns.iter().map(|c| (c.id, c.name.clone())).collect::<Vec<_>>();
-        if has_siblings && names(table) != names(before) {
+        if has_siblings && names(table) != names(old_table) {
             self.rewrite_sibling_rows(txn, wait).await?;
         }
-        txn.put(&self.space, &self.key(SHAPE, &[]), &encode(&SchemaFingerprint::of(table))?)
+        txn.put(&self.space, &self.key(SCHEMA_FINGERPRINT, &[]), &encode(&SchemaFingerprint::of(table))?)
     }
 
-    fn check_shape(&self, view: &View, other: SchemaFingerprint) -> Result<()> {
-        let own = SchemaFingerprint::of(self.codec.table());
-        let stored =
-            view.get(&self.key(SHAPE, &[]))?.map(|stored| decode::<SchemaFingerprint>(stored.payload())).transpose()?;
-        let fits = match stored {
+    fn check_schema_fingerprint(&self, view: &View, other: SchemaFingerprint) -> Result<()> {
+        let local = SchemaFingerprint::of(self.codec.table());
+        let stored = view
+            .get(&self.key(SCHEMA_FINGERPRINT, &[]))?
+            .map(|stored| decode::<SchemaFingerprint>(stored.payload()))
+            .transpose()?;
+        let matches_stored = match stored {
             // A replica restored from a backup has missed later schema changes. Recovery deletes its outdated
             // fingerprint.
-            Some(stored) if stored != own => {
-                stored.precedes(own) && self.replica_state_in(view)?.role == ReplicaRole::Void
+            Some(stored) if stored != local => {
+                stored.precedes(local) && self.replica_state_in(view)?.role == ReplicaRole::Invalid
             }
             _ => true,
         };
-        if other == own && fits {
+        if other == local && matches_stored {
             return Ok(());
         }
         let message = format!("the definition of table \"{}\" is being changed", self.codec.table().name);
@@ -123,8 +125,8 @@ impl LeaderlessReplica {
     }
 
     /// Deletes the stored schema fingerprint if the table definition changed after the store's backup was taken.
-    fn delete_outdated_shape(&self, txn: &Txn) -> Result<()> {
-        let key = self.key(SHAPE, &[]);
+    fn delete_outdated_fingerprint(&self, txn: &Txn) -> Result<()> {
+        let key = self.key(SCHEMA_FINGERPRINT, &[]);
         let stored =
             txn.latest(&self.space, &key)?.map(|stored| decode::<SchemaFingerprint>(stored.payload())).transpose()?;
         if stored.is_some_and(|stored| stored.precedes(SchemaFingerprint::of(self.codec.table()))) {
@@ -134,18 +136,18 @@ impl LeaderlessReplica {
     }
 
     fn replica_state_in(&self, view: &View) -> Result<ReplicaProgress> {
-        let mut state = self.recorded_state(view)?;
+        let mut state = self.read_stored_state(view)?;
         if !self.is_trusted(|key| view.get(key))? && !self.is_unallocated() {
-            state.role = ReplicaRole::Void;
+            state.role = ReplicaRole::Invalid;
         }
         Ok(state)
     }
 
     /// Reads the stored replica state, ignoring the store's stale mark.
-    fn recorded_state(&self, view: &View) -> Result<ReplicaProgress> {
+    fn read_stored_state(&self, view: &View) -> Result<ReplicaProgress> {
         let mut state = decode_replica_state(view.get(&self.key(REPLICA_STATE, &[]))?)?;
-        let mut later = self.scan_log(view, self.site, state.clock.get(self.site) + 1, u64::MAX, true);
-        if let Some((key, _)) = later.next().transpose()? {
+        let mut newer_entries = self.scan_log(view, self.site, state.clock.get(self.site) + 1, u64::MAX, true);
+        if let Some((key, _)) = newer_entries.next().transpose()? {
             state.clock.raise(self.site, parse_log_key(&key)?.0);
         }
         state.horizon.join(&state.clock);
@@ -154,7 +156,7 @@ impl LeaderlessReplica {
 
     fn put_replica_state(&self, txn: &Txn, state: &ReplicaProgress) -> Result<()> {
         // Count an empty change to advance the fragment version, which invalidates the cached replica state.
-        txn.count(&self.space, self.fragment, 0, 0);
+        txn.record_size_change(&self.space, self.fragment, 0, 0);
         txn.put(&self.space, &self.key(REPLICA_STATE, &[]), &encode(state)?)
     }
 
@@ -162,10 +164,10 @@ impl LeaderlessReplica {
     /// tombstone is purged under its row's lock.
     fn writer(&self, txn: &Txn) -> Result<Writer> {
         let state = decode_replica_state(txn.latest(&self.space, &self.key(REPLICA_STATE, &[]))?)?;
-        if state.role == ReplicaRole::Void {
+        if state.role == ReplicaRole::Invalid {
             return Err(self.stale_error());
         }
-        Ok(Writer { site: self.site, now: wall_clock(), purged_stamp: state.forgotten })
+        Ok(Writer { site: self.site, now: wall_clock(), purged_stamp: state.max_purged_stamp })
     }
 
     fn rules(&self) -> Result<Rules<'_>> {
@@ -193,23 +195,23 @@ impl LeaderlessReplica {
     }
 
     fn log_prefix(&self, origin: SiteId) -> [u8; LOG_POSITION_OFFSET] {
-        let mut head = [0; LOG_POSITION_OFFSET];
-        head.copy_from_slice(&self.key(LOG, &origin.0.to_be_bytes()));
-        head
+        let mut prefix = [0; LOG_POSITION_OFFSET];
+        prefix.copy_from_slice(&self.key(LOG, &origin.0.to_be_bytes()));
+        prefix
     }
 
     /// Scans the log entries of `origin` with positions in `from..=to`.
     fn scan_log(&self, view: &View, origin: SiteId, from: u64, to: u64, reverse: bool) -> Scan {
-        let at = |position: u64| [&self.log_prefix(origin)[..], &position.to_be_bytes()].concat();
+        let log_key = |position: u64| [&self.log_prefix(origin)[..], &position.to_be_bytes()].concat();
         let end = if from <= to { to.saturating_add(1) } else { from };
-        view.scan(Bound::Included(&at(from)), Bound::Excluded(&at(end)), reverse)
+        view.scan(Bound::Included(&log_key(from)), Bound::Excluded(&log_key(end)), reverse)
     }
 
     /// Appends a local change to the log. The position is assigned at commit.
     fn log_local_change(&self, txn: &Txn, kind: TransferItemKind, key: &[u8]) -> Result<()> {
         // Other replicas rely on a position once they have received it, so it must survive a crash.
         txn.require_durable();
-        txn.count(&self.space, self.fragment, 0, 0);
+        txn.record_size_change(&self.space, self.fragment, 0, 0);
         txn.put(&self.space, &stamped_key(self.log_prefix(self.site), &[&[kind as u8], key].concat()), &[])
     }
 
@@ -227,7 +229,8 @@ impl LeaderlessReplica {
             Some(stored) => decode::<EncodedVersion>(stored.payload())?,
             None => Version::initial(vec![]),
         };
-        let version = version.map(|own| Ok(if own.is_empty() { row.payload().to_vec() } else { own.clone() }))?;
+        let version = version
+            .map(|stored_row| Ok(if stored_row.is_empty() { row.payload().to_vec() } else { stored_row.clone() }))?;
         Ok(Some((version, Some(row))))
     }
 
@@ -249,7 +252,7 @@ impl LeaderlessReplica {
         &self,
         txn: &Txn,
         key: &[u8],
-        before: PriorRowState,
+        prior_state: PriorRowState,
         version: &Version,
         is_live: bool,
     ) -> Result<()> {
@@ -261,7 +264,7 @@ impl LeaderlessReplica {
             Ok(encoded)
         });
         let encoded = encode(&encoded?)?;
-        match (before, is_live) {
+        match (prior_state, is_live) {
             (PriorRowState::Row, false) => txn.delete(&self.space, &self.key(VERSIONS, key))?,
             (PriorRowState::Tombstone, true) => txn.delete(&self.space, &self.key(TOMBSTONES, key))?,
             (PriorRowState::Absent, true) => return txn.put_new(&self.space, &self.key(VERSIONS, key), &encoded),
@@ -303,7 +306,7 @@ fn parse_log_key(key: &[u8]) -> Result<(u64, TransferItemKind, &[u8])> {
     let (kind, key) = key[LOG_KIND_OFFSET..].split_first().ok_or_else(corrupt_entry)?;
     let kind = [TransferItemKind::Row, TransferItemKind::Request, TransferItemKind::Loss]
         .into_iter()
-        .find(|known| *known as u8 == *kind);
+        .find(|candidate| *candidate as u8 == *kind);
     Ok((u64::from_be_bytes(position), kind.ok_or_else(corrupt_entry)?, key))
 }
 

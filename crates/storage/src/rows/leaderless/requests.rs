@@ -55,7 +55,7 @@ impl LeaderlessReplica {
     ///
     /// # Errors
     /// Fails if the read fails.
-    pub fn requests(&self, after: &[u8]) -> Result<Vec<RequestRecord>> {
+    pub fn read_request_records(&self, after: &[u8]) -> Result<Vec<RequestRecord>> {
         let prefix = self.record_key(TransferItemKind::Request, &[]);
         let (start, end) = (self.record_key(TransferItemKind::Request, after), after_prefix(prefix.clone()));
         let (view, now) = (self.view(), wall_clock());
@@ -143,28 +143,28 @@ impl LeaderlessReplica {
             }
             // Skip the undo on a replica that is being rebuilt. The replica performed the undo before it lost its data,
             // so the rows that it receives already reflect it.
-            for (row, increment) in local.increments.iter().filter(|_| role != ReplicaRole::Void) {
+            for (row, increment) in local.increments.iter().filter(|_| role != ReplicaRole::Invalid) {
                 self.undo_increment(txn, row, increment).await?;
             }
-            let undone = StoredRequest { increments: vec![], ..local };
-            txn.put(&self.space, &self.record_key(TransferItemKind::Request, &local_key), &encode(&undone)?)?;
+            let undone_record = StoredRequest { increments: vec![], ..local };
+            txn.put(&self.space, &self.record_key(TransferItemKind::Request, &local_key), &encode(&undone_record)?)?;
         }
         if self.read_request(txn, key)?.is_none() {
             // Store the record without increments, because only the site that made them can undo them.
-            let received = StoredRequest { increments: vec![], ..remote };
-            txn.put(&self.space, &self.record_key(TransferItemKind::Request, key), &encode(&received)?)?;
+            let received_record = StoredRequest { increments: vec![], ..remote };
+            txn.put(&self.space, &self.record_key(TransferItemKind::Request, key), &encode(&received_record)?)?;
         }
         Ok(true)
     }
 
     async fn undo_increment(&self, txn: &Txn, key: &[u8], increment: &Increment) -> Result<()> {
         let (rules, (mut version, old)) = (self.rules()?, self.latest_version(txn, key)?);
-        let before = PriorRowState::of(&version, old.as_ref());
+        let prior_state = PriorRowState::of(&version, old.as_ref());
         if !version.undo(rules, self.writer(txn)?, increment)? {
             return Ok(());
         }
         let new = version.visible_row(rules);
-        self.put_version(txn, key, before, &version, new.is_some())?;
+        self.put_version(txn, key, prior_state, &version, new.is_some())?;
         self.replace_visible_row(txn, old, new).await?;
         self.log_local_change(txn, TransferItemKind::Row, key)
     }

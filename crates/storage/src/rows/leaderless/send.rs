@@ -59,8 +59,8 @@ impl LeaderlessReplica {
     /// Returns `SiteUnavailable` if this replica lacks the requested data, and `SerializationFailure` while the table
     /// definition is changing.
     pub fn send(&self, request: &TransferRequest) -> Result<Option<(TransferHeader, Transfer)>> {
-        let (view, shape) = (self.view(), SchemaFingerprint::of(self.codec.table()));
-        self.check_shape(&view, shape)?;
+        let (view, fingerprint) = (self.view(), SchemaFingerprint::of(self.codec.table()));
+        self.check_schema_fingerprint(&view, fingerprint)?;
         let replica_state = self.replica_state_in(&view)?;
         let since = match request {
             TransferRequest::Since(clock) if !clock.covers(&replica_state.floor) => return Ok(None),
@@ -68,7 +68,8 @@ impl LeaderlessReplica {
             TransferRequest::Log => Some(&replica_state.logged_since),
             TransferRequest::Everything => None,
         };
-        if replica_state.role == ReplicaRole::Void || (replica_state.role == ReplicaRole::StandIn && since.is_none()) {
+        if replica_state.role == ReplicaRole::Invalid || (replica_state.role == ReplicaRole::StandIn && since.is_none())
+        {
             let message = format!("replica of table \"{}\" is incomplete", self.codec.table().name);
             return Err(Error::new(ErrorKind::SiteUnavailable, message));
         }
@@ -76,7 +77,7 @@ impl LeaderlessReplica {
             Some(since) => self.logged_keys(&view, since, &replica_state.clock),
             None => self.all_keys(&view),
         };
-        let header = TransferHeader { is_whole: since.is_none(), standing: replica_state, shape };
+        let header = TransferHeader { is_full: since.is_none(), progress: replica_state, fingerprint };
         Ok(Some((
             header,
             Transfer { replica: self.clone(), view, keys, buffered: BTreeMap::new(), is_finished: false },
@@ -88,34 +89,36 @@ impl LeaderlessReplica {
     /// # Errors
     /// Fails if the read fails.
     pub fn send_stale(&self) -> Result<(TransferHeader, Transfer)> {
-        let (view, shape) = (self.view(), SchemaFingerprint::of(self.codec.table()));
-        let header = TransferHeader { is_whole: true, standing: self.replica_state_in(&view)?, shape };
+        let (view, fingerprint) = (self.view(), SchemaFingerprint::of(self.codec.table()));
+        let header = TransferHeader { is_full: true, progress: self.replica_state_in(&view)?, fingerprint };
         let keys = self.all_keys(&view);
         Ok((header, Transfer { replica: self.clone(), view, keys, buffered: BTreeMap::new(), is_finished: false }))
     }
 
     fn logged_keys(&self, view: &View, since: &Clock, until: &Clock) -> ChangedKeys {
-        let of = |(origin, until): (SiteId, u64)| {
+        let scan_origin = |(origin, until): (SiteId, u64)| {
             self.scan_log(view, origin, since.get(origin) + 1, until, false).map(move |entry| {
                 let (key, _) = entry?;
                 parse_log_key(&key).map(|(_, kind, key)| (kind, key.to_vec(), Some(origin)))
             })
         };
-        let behind = until.iter().filter(|(origin, until)| since.get(*origin) < *until);
-        Box::new(behind.map(of).collect::<Vec<_>>().into_iter().flatten())
+        let lagging_origins = until.iter().filter(|(origin, until)| since.get(*origin) < *until);
+        Box::new(lagging_origins.map(scan_origin).collect::<Vec<_>>().into_iter().flatten())
     }
 
     fn all_keys(&self, view: &View) -> ChangedKeys {
-        let all = |kind: TransferItemKind, prefix: Vec<u8>| {
+        let scan_keys = |kind: TransferItemKind, prefix: Vec<u8>| {
             scan_prefix(view, &prefix)
                 .map(move |entry| entry.map(|(key, _)| (kind, key[prefix.len()..].to_vec(), None)))
         };
-        let rows = all(TransferItemKind::Row, self.key(ROWS, &[]))
-            .chain(all(TransferItemKind::Row, self.key(TOMBSTONES, &[])));
+        let rows = scan_keys(TransferItemKind::Row, self.key(ROWS, &[]))
+            .chain(scan_keys(TransferItemKind::Row, self.key(TOMBSTONES, &[])));
         let fragment = Some(self.fragment);
-        let requests = all(TransferItemKind::Request, self.record_key(TransferItemKind::Request, &[]))
+        let requests = scan_keys(TransferItemKind::Request, self.record_key(TransferItemKind::Request, &[]))
             .filter(move |entry| entry.as_ref().map_or(true, |(_, key, _)| requests::fragment_of(key) == fragment));
-        Box::new(rows.chain(requests).chain(all(TransferItemKind::Loss, self.record_key(TransferItemKind::Loss, &[]))))
+        Box::new(
+            rows.chain(requests).chain(scan_keys(TransferItemKind::Loss, self.record_key(TransferItemKind::Loss, &[]))),
+        )
     }
 }
 
@@ -138,7 +141,7 @@ impl Transfer {
 
     /// Returns the encoded state of an item. Returns `None` if the item was purged, which implies that all replicas
     /// have it.
-    fn state(&self, kind: TransferItemKind, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    fn encode_item_state(&self, kind: TransferItemKind, key: &[u8]) -> Result<Option<Vec<u8>>> {
         if kind != TransferItemKind::Row {
             return Ok(self.view.get(&self.replica.record_key(kind, key))?.map(|stored| stored.payload().to_vec()));
         }
@@ -158,7 +161,7 @@ impl Transfer {
                 chunk.is_last = true;
                 break;
             };
-            if let Some(state) = self.state(kind, &key)? {
+            if let Some(state) = self.encode_item_state(kind, &key)? {
                 bytes += key.len() + state.len();
                 chunk.items.push(TransferItem { kind, key, origins, state });
             }

@@ -4,7 +4,7 @@
 //! store gets a new *stale mark*, and a replica is trusted only if its trust record contains that mark. The record is
 //! written when a replica is created or has caught up.
 //!
-//! Invariant: an untrusted replica is reported as [`ReplicaRole::Void`] outside the store. Its rows are retained until
+//! Invariant: an untrusted replica is reported as [`ReplicaRole::Invalid`] outside the store. Its rows are retained until
 //! data from a valid replica replaces them.
 
 use super::{LeaderlessReplica, REPLICA_STATE, TRUST, decode, decode_replica_state, encode};
@@ -49,8 +49,8 @@ impl LeaderlessReplica {
         // A restored store may still hold an old replica of a fragment that is now moving back to this site. That
         // replica must not be trusted.
         match decode_replica_state(txn.latest(&self.space, &self.key(REPLICA_STATE, &[]))?)?.role {
-            ReplicaRole::Untouched => self.put_trust(txn),
-            ReplicaRole::Whole | ReplicaRole::StandIn | ReplicaRole::Void => Ok(()),
+            ReplicaRole::Initial => self.put_trust_record(txn),
+            ReplicaRole::Complete | ReplicaRole::StandIn | ReplicaRole::Invalid => Ok(()),
         }
     }
 
@@ -61,8 +61,8 @@ impl LeaderlessReplica {
     /// # Errors
     /// Fails if the read fails.
     pub fn can_resume(&self, source: &ReplicaProgress) -> Result<bool> {
-        let local = self.recorded_state(&self.view())?;
-        Ok(matches!(local.role, ReplicaRole::Untouched | ReplicaRole::Whole)
+        let local = self.read_stored_state(&self.view())?;
+        Ok(matches!(local.role, ReplicaRole::Initial | ReplicaRole::Complete)
             && local.clock.get(self.site) > source.clock.get(self.site)
             && local.clock.covers(&source.floor)
             && !self.has_lost_commits(&source.clock)?)
@@ -74,7 +74,7 @@ impl LeaderlessReplica {
     /// Fails if the write fails.
     pub async fn mark_trusted(&self) -> Result<()> {
         let txn = self.store.begin(TxnOptions::default());
-        self.put_trust(&txn)?;
+        self.put_trust_record(&txn)?;
         txn.commit().await.map(drop)
     }
 
@@ -83,13 +83,13 @@ impl LeaderlessReplica {
     /// # Errors
     /// Fails if the write fails.
     pub async fn accept_loss(&self) -> Result<()> {
-        let before = self.recorded_state(&self.view())?;
+        let old_state = self.read_stored_state(&self.view())?;
         let state = ReplicaProgress {
-            role: ReplicaRole::Whole,
-            clock: before.horizon.clone(),
-            logged_since: before.horizon.clone(),
+            role: ReplicaRole::Complete,
+            clock: old_state.horizon.clone(),
+            logged_since: old_state.horizon.clone(),
             merged_at: self.store.timestamp(),
-            ..before.clone()
+            ..old_state.clone()
         };
         // Rebuild the indexes, because the rows may come from a backup that predates an index.
         let indexes: Vec<u16> = self.codec.indexes.iter().map(|index| index.id).collect();
@@ -100,11 +100,11 @@ impl LeaderlessReplica {
             txn.commit().await?;
         }
         let txn = self.store.begin(TxnOptions::default());
-        self.delete_outdated_shape(&txn)?;
+        self.delete_outdated_fingerprint(&txn)?;
         self.put_replica_state(&txn, &state)?;
-        self.put_trust(&txn)?;
+        self.put_trust_record(&txn)?;
         txn.commit().await?;
-        self.drop_log(&before.logged_since, &state.logged_since).await
+        self.truncate_log(&old_state.logged_since, &state.logged_since).await
     }
 
     pub(super) fn is_trusted(&self, get: impl FnOnce(&[u8]) -> Result<Option<StoredValue>>) -> Result<bool> {
@@ -115,12 +115,12 @@ impl LeaderlessReplica {
         Ok(mark == Some(self.stale_mark))
     }
 
-    pub(super) fn put_trust(&self, txn: &Txn) -> Result<()> {
+    pub(super) fn put_trust_record(&self, txn: &Txn) -> Result<()> {
         if self.stale_mark == 0 {
             return Ok(());
         }
         // Invalidate the cached replica state.
-        txn.count(&self.space, self.fragment, 0, 0);
+        txn.record_size_change(&self.space, self.fragment, 0, 0);
         txn.put(&self.space, &self.key(TRUST, &[]), &encode(&self.stale_mark)?)
     }
 

@@ -30,7 +30,7 @@ impl TableCodec {
             );
             Err(Error::new(ErrorKind::ProgramLimit, message).table(&self.table.name))
         };
-        let size = |(at, _): &(usize, SqlType)| row[*at].size() - size_of::<Value>();
+        let size = |(position, _): &(usize, SqlType)| row[*position].size() - size_of::<Value>();
         if row.iter().map(Value::size).sum::<usize>() > MAX_ROW_BYTES {
             return too_long("row".to_owned(), MAX_ROW_BYTES);
         }
@@ -60,7 +60,7 @@ impl LeaderlessReplica {
         if let Some(request) = request {
             self.claim_request(txn, wait, request).await?;
         }
-        let (mut last, mut increments) = (Dot::ZERO, Increments::new());
+        let (mut last_dot, mut increments) = (Dot::ZERO, Increments::new());
         for change in changes {
             let (row, is_insert, is_live) = match change {
                 Change::Insert(row) => (row, true, true),
@@ -80,22 +80,22 @@ impl LeaderlessReplica {
                 (None, false) => return Err(Error::internal("row to update or delete does not exist")),
                 _ => {}
             }
-            let (rules, before) = (self.rules()?, PriorRowState::of(&version, old.as_ref()));
+            let (rules, prior_state) = (self.rules()?, PriorRowState::of(&version, old.as_ref()));
             let (dot, added) = version.write(rules, self.writer(txn)?, is_live.then_some(row))?;
-            self.put_version(txn, &key, before, &version, is_live)?;
+            self.put_version(txn, &key, prior_state, &version, is_live)?;
             self.replace_visible_row(txn, old, version.visible_row(rules)).await?;
             self.log_local_change(txn, TransferItemKind::Row, &key)?;
-            last = dot;
+            last_dot = dot;
             increments.extend(added.into_iter().filter(|_| request.is_some()).map(|added| (key.clone(), added)));
         }
-        request.map_or(Ok(()), |request| self.record_request(txn, request, last, increments))
+        request.map_or(Ok(()), |request| self.record_request(txn, request, last_dot, increments))
     }
 
     /// Rewrites the rows that expose siblings, because the sibling data contains column names. Skips an invalid
     /// replica, which will receive all rows again.
     pub(super) async fn rewrite_sibling_rows(&self, txn: &Txn, wait: LockWait) -> Result<()> {
         self.lock_replica(txn, LockMode::Shared, wait).await?;
-        if self.replica_state()?.0.role == ReplicaRole::Void {
+        if self.replica_state()?.0.role == ReplicaRole::Invalid {
             return Ok(());
         }
         for entry in scan_prefix(&self.view(), &self.key(VERSIONS, &[])) {

@@ -21,7 +21,7 @@ pub(super) struct CommitOutcomes {
     /// The commits of each incarnation.
     by_incarnation: Mutex<HashMap<u32, CommitHistory>>,
     /// Signalled when a commit completes.
-    ended: Notify,
+    completed: Notify,
 }
 
 #[derive(Default)]
@@ -60,23 +60,23 @@ impl CommitOutcomes {
         {
             *state = CommitState::Completed(outcome.clone());
         }
-        self.ended.notify_waiters();
+        self.completed.notify_waiters();
         outcome
     }
 
     /// Removes the records of ended incarnations.
     pub(super) fn remove_incarnations(&self, has_ended: impl Fn(u32) -> bool) {
         self.by_incarnation.lock().retain(|incarnation, _| !has_ended(*incarnation));
-        self.ended.notify_waiters();
+        self.completed.notify_waiters();
     }
 
     /// Returns the outcome of a commit, waiting for it if it is in progress.
     pub(super) async fn outcome(&self, incarnation: u32, number: u64) -> Outcome {
         loop {
-            let ended = self.ended.notified();
+            let completed = self.completed.notified();
             {
-                let mut all = self.by_incarnation.lock();
-                let history = all.entry(incarnation).or_default();
+                let mut histories = self.by_incarnation.lock();
+                let history = histories.entry(incarnation).or_default();
                 if history.try_insert(number, CommitState::Rejected) {
                     return Outcome::NotReceived;
                 }
@@ -87,7 +87,7 @@ impl CommitOutcomes {
                     None => return Outcome::Unknown,
                 }
             }
-            ended.await;
+            completed.await;
         }
     }
 }
@@ -140,19 +140,21 @@ mod tests {
     async fn reported_outcome_is_final() {
         let commits = CommitOutcomes::default();
         assert!(matches!(commits.outcome(INCARNATION, 7).await, Outcome::NotReceived));
-        let late = commits.run_commit(INCARNATION, 7, async { unreachable!("a rejected commit must not run") }).await;
-        assert_eq!(late.map_err(|e| e.kind()), Err(ErrorKind::SerializationFailure));
+        let late_commit =
+            commits.run_commit(INCARNATION, 7, async { unreachable!("a rejected commit must not run") }).await;
+        assert_eq!(late_commit.map_err(|e| e.kind()), Err(ErrorKind::SerializationFailure));
         assert!(matches!(commits.outcome(INCARNATION, 7).await, Outcome::NotReceived));
 
-        let (end, receiver) = tokio::sync::oneshot::channel();
+        let (finish_sender, receiver) = tokio::sync::oneshot::channel();
         let committing =
             commits.run_commit(INCARNATION, 8, async { receiver.await.map_err(|e| Error::internal(e.to_string())) });
-        let ending = async {
+        let finishing = async {
             assert!(commits.outcome(INCARNATION, 8).now_or_never().is_none(), "the commit should still be in progress");
-            let (outcome, _) = tokio::join!(commits.outcome(INCARNATION, 8), async { end.send(Timestamp(5)) });
+            let (outcome, _) =
+                tokio::join!(commits.outcome(INCARNATION, 8), async { finish_sender.send(Timestamp(5)) });
             outcome
         };
-        let (committed, outcome) = tokio::join!(committing, ending);
+        let (committed, outcome) = tokio::join!(committing, finishing);
         assert_eq!(committed.ok(), Some(Timestamp(5)));
         assert!(matches!(outcome, Outcome::Completed(Ok(Timestamp(5)))));
     }

@@ -57,10 +57,10 @@ pub trait SiteHost: Send + Sync {
 
 /// The RPC handler of the [`Sites`](atoll_ports::transport::Service::Sites) service. Point reads outside a branch run
 /// on the calling event loop. Branches run on the workers of the runtime in which the server was created.
-pub struct SiteServer(Arc<Server>);
+pub struct SiteServer(Arc<SharedState>);
 
 /// The state that all streams share.
-struct Server {
+struct SharedState {
     host: Arc<dyn SiteHost>,
     workers: Handle,
     /// A random id that distinguishes this process from earlier ones.
@@ -92,7 +92,7 @@ impl SiteServer {
     /// # Panics
     /// Panics if called outside a Tokio runtime.
     pub fn new(host: Arc<dyn SiteHost>) -> Arc<Self> {
-        Arc::new(SiteServer(Arc::new(Server {
+        Arc::new(SiteServer(Arc::new(SharedState {
             host,
             workers: Handle::current(),
             process_id: random_id(),
@@ -155,7 +155,7 @@ impl fmt::Debug for SiteServer {
     }
 }
 
-impl Server {
+impl SharedState {
     /// Admits a request's epoch if it is new, and rejects the request if its epoch is outdated.
     async fn admit(&self, epoch: u64) -> Result<()> {
         if epoch > *self.epoch.borrow() {
@@ -167,21 +167,21 @@ impl Server {
                 self.commits.remove_incarnations(|_| true);
             }
         }
-        if epoch < *self.epoch.borrow() { Err(coordinator_changed()) } else { Ok(()) }
+        if epoch < *self.epoch.borrow() { Err(coordinator_changed_error()) } else { Ok(()) }
     }
 
     async fn fence_incarnations(&self, incarnations: &Incarnations, epoch: u64) -> Result<()> {
-        self.incarnations.send_if_modified(|known| {
-            let merged = known.merge(incarnations);
-            std::mem::replace(known, merged) != *known
+        self.incarnations.send_if_modified(|current| {
+            let merged = current.merge(incarnations);
+            std::mem::replace(current, merged) != *current
         });
         let mut fenced = self.fenced.lock().await;
-        let known = self.incarnations.borrow().clone();
-        if *fenced != known {
+        let current = self.incarnations.borrow().clone();
+        if *fenced != current {
             // Admission goes through the commit queue, so it waits for the commits that were already accepted.
             self.host.admit(epoch).await?;
-            self.commits.remove_incarnations(|incarnation| known.has_ended(incarnation));
-            *fenced = known;
+            self.commits.remove_incarnations(|incarnation| current.has_ended(incarnation));
+            *fenced = current;
         }
         Ok(())
     }
@@ -206,14 +206,14 @@ impl Server {
         opening: Bytes,
         stream: RpcStream,
     ) -> Result<()> {
-        let mut closes = self.closed.subscribe();
+        let mut closed_receiver = self.closed.subscribe();
         self.check_open()?;
         self.admit(sender.epoch).await?;
         tokio::select! {
             biased;
             // This cannot fail, because `self` owns the sender.
-            _ = closes.wait_for(|closed| *closed) => Err(closed()),
-            () = self.wait_until_fenced(sender) => Err(coordinator_changed()),
+            _ = closed_receiver.wait_for(|closed| *closed) => Err(closed()),
+            () = self.wait_until_fenced(sender) => Err(coordinator_changed_error()),
             outcome = session.serve(opening, stream) => outcome,
         }
     }
@@ -229,7 +229,7 @@ impl Server {
     }
 }
 
-fn coordinator_changed() -> Error {
+fn coordinator_changed_error() -> Error {
     Error::new(ErrorKind::CoordinatorChanged, "another node is now the cluster coordinator")
         .hint("Reconnect and retry the transaction.")
 }
@@ -263,9 +263,9 @@ impl RpcHandler for SiteServer {
 
     async fn handle_stream(&self, _: NodeId, opening: Bytes, stream: RpcStream) -> Result<()> {
         let (sender, session, opening) = StreamSession::open(&self.0, opening)?;
-        let (server, is_short) = (self.0.clone(), session.is_shared());
+        let (server, is_shared) = (self.0.clone(), session.is_shared());
         let serving = async move { server.serve_stream(sender, session, opening, stream).await };
-        if is_short {
+        if is_shared {
             return serving.await;
         }
         match self.0.workers.spawn(serving).await {

@@ -4,7 +4,7 @@
 //! rest concurrently with the branch's other requests, as far ahead as the client's credit allows.
 
 use crate::site::remote::frames::Outbox;
-use crate::site::remote::wire::{self, Part, WINDOW};
+use crate::site::remote::wire::{self, SCAN_WINDOW, ScanFrameKind};
 use arrow_array::RecordBatch;
 use arrow_ipc::writer::StreamEncoder;
 use atoll_model::{Error, Result};
@@ -18,27 +18,27 @@ use tokio::task::AbortHandle;
 /// A scan that continues in a task. Dropping it aborts the task.
 pub(super) struct ScanTask {
     credit: Arc<Semaphore>,
-    reading: AbortHandle,
+    abort_handle: AbortHandle,
 }
 
 impl ScanTask {
     fn start(batches: BatchWriter, credit: u32, batch_sender: &mpsc::Sender<ScanChunk>) -> ScanTask {
         let credit = Arc::new(Semaphore::new(credit as usize));
-        let reading = tokio::spawn(stream_batches(batches, credit.clone(), batch_sender.clone())).abort_handle();
-        ScanTask { credit, reading }
+        let abort_handle = tokio::spawn(stream_batches(batches, credit.clone(), batch_sender.clone())).abort_handle();
+        ScanTask { credit, abort_handle }
     }
 
     /// Adds credit for batches that the client has consumed.
     pub(super) fn add_credit(&self, batches: u32) {
         // A client cannot have consumed more than one window, so cap the credit.
-        let credit = (batches as usize).min(WINDOW as usize);
+        let credit = (batches as usize).min(SCAN_WINDOW as usize);
         self.credit.add_permits(credit);
     }
 }
 
 impl Drop for ScanTask {
     fn drop(&mut self) {
-        self.reading.abort();
+        self.abort_handle.abort();
     }
 }
 
@@ -46,7 +46,7 @@ impl Drop for ScanTask {
 pub(super) struct ScanChunk {
     pub(super) frames: Outbox,
     /// The scan's request number, if these are the scan's last frames.
-    pub(super) last_of: Option<u64>,
+    pub(super) finished_scan: Option<u64>,
 }
 
 /// Encodes a scan's batches as frames.
@@ -60,19 +60,19 @@ struct BatchWriter {
 pub(super) fn begin(
     number: u64,
     stream: Result<BatchStream>,
-    size: usize,
+    batch_size: usize,
     out: &mut Outbox,
     batch_sender: &mpsc::Sender<ScanChunk>,
 ) -> Result<Option<ScanTask>> {
     let mut batches = match stream {
         Ok(stream) => BatchWriter { number, stream, encoder: None },
-        Err(error) => return fail(number, &error, out).map(|()| None),
+        Err(error) => return write_error(number, &error, out).map(|()| None),
     };
     let mut sent = 0;
-    while sent < WINDOW {
+    while sent < SCAN_WINDOW {
         let Some(next) = batches.stream.next().now_or_never() else { break };
         // A full batch suggests a large scan, which would delay the branch's other requests.
-        let is_full = matches!(&next, Some(Ok(batch)) if batch.num_rows() >= size);
+        let is_full = matches!(&next, Some(Ok(batch)) if batch.num_rows() >= batch_size);
         if !batches.write(next, out)? {
             return Ok(None);
         }
@@ -81,7 +81,7 @@ pub(super) fn begin(
             break;
         }
     }
-    Ok(Some(ScanTask::start(batches, WINDOW - sent, batch_sender)))
+    Ok(Some(ScanTask::start(batches, SCAN_WINDOW - sent, batch_sender)))
 }
 
 /// Starts a query entirely in a task, so that its computation does not delay the branch's other requests.
@@ -92,12 +92,14 @@ pub(super) fn spawn_query(
     batch_sender: &mpsc::Sender<ScanChunk>,
 ) -> Result<Option<ScanTask>> {
     match stream {
-        Ok(stream) => Ok(Some(ScanTask::start(BatchWriter { number, stream, encoder: None }, WINDOW, batch_sender))),
-        Err(error) => fail(number, &error, out).map(|()| None),
+        Ok(stream) => {
+            Ok(Some(ScanTask::start(BatchWriter { number, stream, encoder: None }, SCAN_WINDOW, batch_sender)))
+        }
+        Err(error) => write_error(number, &error, out).map(|()| None),
     }
 }
 
-async fn stream_batches(mut batches: BatchWriter, credit: Arc<Semaphore>, to: mpsc::Sender<ScanChunk>) {
+async fn stream_batches(mut batches: BatchWriter, credit: Arc<Semaphore>, sender: mpsc::Sender<ScanChunk>) {
     loop {
         // Report a panic as an error. Otherwise the client would wait forever.
         let next = AssertUnwindSafe(batches.stream.next()).catch_unwind().await;
@@ -108,9 +110,9 @@ async fn stream_batches(mut batches: BatchWriter, credit: Arc<Semaphore>, to: mp
             permit.forget();
         }
         let mut frames = Outbox::default();
-        let more = batches.write(next, &mut frames).unwrap_or(false);
-        let last_of = (!more).then_some(batches.number);
-        if to.send(ScanChunk { frames, last_of }).await.is_err() || !more {
+        let has_more = batches.write(next, &mut frames).unwrap_or(false);
+        let finished_scan = (!has_more).then_some(batches.number);
+        if sender.send(ScanChunk { frames, finished_scan }).await.is_err() || !has_more {
             return;
         }
     }
@@ -120,26 +122,26 @@ impl BatchWriter {
     /// Writes the next batch, error or end marker. Returns false if the scan has ended.
     fn write(&mut self, next: Option<Result<RecordBatch>>, out: &mut Outbox) -> Result<bool> {
         let written = match next {
-            Some(Ok(batch)) => self.batch(&batch, out).map(|()| true),
+            Some(Ok(batch)) => self.write_batch(&batch, out).map(|()| true),
             Some(Err(error)) => Err(error),
-            None => end(self.number, &Ok(Part::End), out).map(|()| false),
+            None => write_final_frame(self.number, &Ok(ScanFrameKind::End), out).map(|()| false),
         };
         match written {
-            Ok(more) => Ok(more),
-            Err(error) => fail(self.number, &error, out).map(|()| false),
+            Ok(has_more) => Ok(has_more),
+            Err(error) => write_error(self.number, &error, out).map(|()| false),
         }
     }
 
-    fn batch(&mut self, batch: &RecordBatch, out: &mut Outbox) -> Result<()> {
-        let failed = |e| Error::internal(format!("could not encode batch for another node: {e}"));
+    fn write_batch(&mut self, batch: &RecordBatch, out: &mut Outbox) -> Result<()> {
+        let encode_error = |e| Error::internal(format!("could not encode batch for another node: {e}"));
         let encoder = match &mut self.encoder {
             Some(encoder) => encoder,
-            none => none.insert(StreamEncoder::try_new(&batch.schema()).map_err(failed)?),
+            none => none.insert(StreamEncoder::try_new(&batch.schema()).map_err(encode_error)?),
         };
-        let buffers = encoder.encode(batch).map_err(failed)?;
-        out.frame(|to| {
+        let buffers = encoder.encode(batch).map_err(encode_error)?;
+        out.push_frame(|to| {
             wire::write(&self.number, to)?;
-            wire::write(&Ok::<_, Error>(Part::Batch), to)?;
+            wire::write(&Ok::<_, Error>(ScanFrameKind::Batch), to)?;
             to.reserve(buffers.iter().map(|buffer| buffer.len()).sum());
             buffers.iter().for_each(|buffer| to.extend_from_slice(buffer));
             // The decoder returns a batch with an empty body only once another byte follows it.
@@ -149,12 +151,12 @@ impl BatchWriter {
     }
 }
 
-fn fail(number: u64, error: &Error, out: &mut Outbox) -> Result<()> {
-    end(number, &Err(error.clone()), out)
+fn write_error(number: u64, error: &Error, out: &mut Outbox) -> Result<()> {
+    write_final_frame(number, &Err(error.clone()), out)
 }
 
-fn end(number: u64, part: &Result<Part>, out: &mut Outbox) -> Result<()> {
-    out.frame(|to| {
+fn write_final_frame(number: u64, part: &Result<ScanFrameKind>, out: &mut Outbox) -> Result<()> {
+    out.push_frame(|to| {
         wire::write(&number, to)?;
         wire::write(part, to)
     })

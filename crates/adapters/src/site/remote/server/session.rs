@@ -7,7 +7,7 @@
 //! Invariant: when the stream ends for any reason, the branch and its pending calls are dropped, which rolls the branch
 //! back. A commit or prepare in progress completes first.
 
-use super::Server;
+use super::SharedState;
 use super::requests::{self, ResponseBody};
 use super::scan::{self, ScanChunk, ScanTask};
 use crate::site::remote::frames::{Inbox, Outbox};
@@ -37,10 +37,10 @@ type Call = Abortable<BoxFuture<'static, (u64, Result<ResponseBody>)>>;
 
 /// The server's state for one stream.
 pub(super) struct StreamSession {
-    server: Arc<Server>,
+    server: Arc<SharedState>,
     /// The client's epoch and incarnation.
     sender: SenderHeader,
-    opening: StreamHeader,
+    header: StreamHeader,
     /// The branch, which is started by the first command that needs it.
     branch: Option<Arc<dyn Branch>>,
     /// The branch's savepoint ids, indexed by the client's savepoint number.
@@ -52,15 +52,15 @@ pub(super) struct StreamSession {
     batch_sender: mpsc::Sender<ScanChunk>,
     batches: mpsc::Receiver<ScanChunk>,
     /// The blocking lock owners last reported to the client.
-    blocked: Vec<u64>,
+    reported_blockers: Vec<u64>,
     out: Outbox,
 }
 
 impl StreamSession {
     /// Parses the first frame of a stream. Returns the sender's header, the new session and the rest of the message.
-    pub(super) fn open(server: &Arc<Server>, mut message: Bytes) -> Result<(SenderHeader, StreamSession, Bytes)> {
+    pub(super) fn open(server: &Arc<SharedState>, mut message: Bytes) -> Result<(SenderHeader, StreamSession, Bytes)> {
         let first = Inbox::default()
-            .frame(&mut message)?
+            .next_frame(&mut message)?
             .ok_or_else(|| wire::malformed_message(&"the opening frame is missing"))?;
         let mut first = &first[..];
         let sender: SenderHeader = wire::read(&mut first)?;
@@ -69,7 +69,7 @@ impl StreamSession {
         let session = StreamSession {
             server: server.clone(),
             sender,
-            opening: wire::read(&mut first)?,
+            header: wire::read(&mut first)?,
             branch: None,
             savepoints: vec![],
             calls: FuturesUnordered::new(),
@@ -77,7 +77,7 @@ impl StreamSession {
             scans: HashMap::new(),
             batch_sender,
             batches,
-            blocked: vec![],
+            reported_blockers: vec![],
             out: Outbox::default(),
         };
         Ok((sender, session, message))
@@ -85,19 +85,19 @@ impl StreamSession {
 
     /// Returns true if this is a shared stream, which has no branch.
     pub(super) fn is_shared(&self) -> bool {
-        self.opening.site == NO_BRANCH
+        self.header.site == NO_BRANCH
     }
 
     /// Executes the client's commands until it closes the stream.
-    pub(super) async fn serve(mut self, mut message: Bytes, conversation: RpcStream) -> Result<()> {
-        let RpcStream { outgoing, mut incoming } = conversation;
+    pub(super) async fn serve(mut self, mut message: Bytes, rpc_stream: RpcStream) -> Result<()> {
+        let RpcStream { outgoing, mut incoming } = rpc_stream;
         let mut inbox = Inbox::default();
         self.server.record_use();
         loop {
-            while let Some(frame) = inbox.frame(&mut message)? {
+            while let Some(frame) = inbox.next_frame(&mut message)? {
                 self.execute(wire::read(&mut &frame[..])?).await?;
             }
-            while let Some(message) = self.out.message() {
+            while let Some(message) = self.out.peek_message() {
                 if outgoing.send(message).await.is_err() {
                     return Ok(());
                 }
@@ -112,10 +112,10 @@ impl StreamSession {
                     }
                     None => return Ok(()),
                 },
-                Some(ended) = self.calls.next(), if !self.calls.is_empty() => self.finish_call(ended)?,
+                Some(completion) = self.calls.next(), if !self.calls.is_empty() => self.finish_call(completion)?,
                 Some(chunk) = self.batches.recv() => {
                     self.out.append(chunk.frames);
-                    if let Some(number) = chunk.last_of {
+                    if let Some(number) = chunk.finished_scan {
                         self.scans.remove(&number);
                     }
                 }
@@ -128,13 +128,13 @@ impl StreamSession {
         match command {
             Command::BeginStatement => self.branch().await?.begin_statement(),
             Command::Savepoint => {
-                let mark = self.branch().await?.savepoint();
-                self.savepoints.push(mark);
+                let savepoint = self.branch().await?.savepoint();
+                self.savepoints.push(savepoint);
             }
             Command::RollbackTo(index) => {
                 let branch = self.branch().await?;
-                if let Some(mark) = usize::try_from(index).ok().and_then(|index| self.savepoints.get(index)) {
-                    branch.rollback_to(*mark);
+                if let Some(savepoint) = usize::try_from(index).ok().and_then(|index| self.savepoints.get(index)) {
+                    branch.rollback_to(*savepoint);
                 }
             }
             Command::Cancel(number) => {
@@ -148,10 +148,11 @@ impl StreamSession {
                     scan.add_credit(batches);
                 }
             }
-            Command::Request(number, Request::Scan(at, request)) => {
+            Command::Request(number, Request::Scan(replica_ref, request)) => {
                 let branch = self.branch().await?;
                 let size = request.batch_size;
-                let stream = self.server.definitions.replica(at).and_then(|replica| branch.scan(&replica, request));
+                let stream =
+                    self.server.definitions.replica(replica_ref).and_then(|replica| branch.scan(&replica, request));
                 if let Some(scan) = scan::begin(number, stream, size, &mut self.out, &self.batch_sender)? {
                     self.scans.insert(number, scan);
                 }
@@ -160,7 +161,7 @@ impl StreamSession {
                 let branch = self.branch().await?;
                 let server = &self.server;
                 // Wait until the query has started, because later commands may write.
-                let stream = match query.map_replicas(|at| server.definitions.replica(at)) {
+                let stream = match query.map_replicas(|replica_ref| server.definitions.replica(replica_ref)) {
                     Ok(query) => server.host.query(&branch, query).await,
                     Err(error) => Err(error),
                 };
@@ -168,8 +169,8 @@ impl StreamSession {
                     self.scans.insert(number, scan);
                 }
             }
-            Command::Request(number, Request::Site(question)) => {
-                let response = requests::handle_site_request(self.server.clone(), self.sender, question);
+            Command::Request(number, Request::Site(site_request)) => {
+                let response = requests::handle_site_request(self.server.clone(), self.sender, site_request);
                 self.call(number, response.map(move |response| (number, response)).boxed())?;
             }
             Command::Request(number, request) => {
@@ -189,7 +190,7 @@ impl StreamSession {
         if let Some(branch) = &self.branch {
             return Ok(branch.clone());
         }
-        let branch = self.server.host.site(self.opening.site, self.sender.epoch)?.begin(self.opening.options).await?;
+        let branch = self.server.host.site(self.header.site, self.sender.epoch)?.begin(self.header.options).await?;
         self.notify(&Notification::Greeting(Greeting {
             process_id: self.server.process_id,
             owner: branch.lock_owner(),
@@ -209,9 +210,9 @@ impl StreamSession {
         Ok(())
     }
 
-    fn finish_call(&mut self, ended: Result<(u64, Result<ResponseBody>), Aborted>) -> Result<()> {
+    fn finish_call(&mut self, completion: Result<(u64, Result<ResponseBody>), Aborted>) -> Result<()> {
         // A cancelled request gets no response.
-        if let Ok((number, response)) = ended {
+        if let Ok((number, response)) = completion {
             self.abort_handles.remove(&number);
             self.respond(number, &response)?;
         }
@@ -219,29 +220,29 @@ impl StreamSession {
     }
 
     fn respond(&mut self, number: u64, response: &Result<ResponseBody>) -> Result<()> {
-        let standing = match &self.branch {
+        let status = match &self.branch {
             Some(branch) => BranchStatus { writes: branch.has_writes(), locks: branch.has_locks() },
             None => BranchStatus::default(),
         };
-        self.out.frame(|to| {
+        self.out.push_frame(|to| {
             wire::write(&number, to)?;
-            wire::write(&standing, to)?;
+            wire::write(&status, to)?;
             wire::write(response, to)
         })
     }
 
     fn report_blockers(&mut self) -> Result<()> {
-        let blocked = self.branch.as_ref().map(|branch| branch.blocked_by()).unwrap_or_default();
-        if blocked == self.blocked {
+        let blockers = self.branch.as_ref().map(|branch| branch.blocked_by()).unwrap_or_default();
+        if blockers == self.reported_blockers {
             return Ok(());
         }
-        self.notify(&Notification::Blocked(blocked.clone()))?;
-        self.blocked = blocked;
+        self.notify(&Notification::Blocked(blockers.clone()))?;
+        self.reported_blockers = blockers;
         Ok(())
     }
 
     fn notify(&mut self, notification: &Notification) -> Result<()> {
-        self.out.frame(|to| {
+        self.out.push_frame(|to| {
             wire::write(&wire::NOTIFICATION_NUMBER, to)?;
             wire::write(notification, to)
         })

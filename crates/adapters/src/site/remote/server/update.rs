@@ -11,18 +11,18 @@ use atoll_ports::site::{Branch, LockMode, LockWait, Replica, RowChange};
 /// Locks the row with the given key and applies the assignments. Returns false if the row does not exist.
 pub(super) async fn update_row(
     branch: &dyn Branch,
-    at: &Replica,
+    replica: &Replica,
     key: Vec<Value>,
-    set: &[(usize, SiteExpr)],
+    assignments: &[(usize, SiteExpr)],
 ) -> Result<bool> {
-    let mut locked = branch.lock(at, &[key], LockMode::Exclusive, LockWait::Wait).await?;
+    let mut locked = branch.lock(replica, &[key], LockMode::Exclusive, LockWait::Wait).await?;
     let Some(old) = locked.pop().and_then(|locked| locked.row) else { return Ok(false) };
     let mut new = old.clone();
-    for (position, expr) in set {
+    for (position, expr) in assignments {
         *new.get_mut(*position).ok_or_else(|| malformed_message(&"column position is out of range"))? =
             evaluate(&old, expr)?;
     }
-    branch.apply(at, vec![RowChange::Update { old, new }]).await?;
+    branch.apply(replica, vec![RowChange::Update { old, new }]).await?;
     Ok(true)
 }
 
@@ -45,12 +45,12 @@ fn evaluate(row: &[Value], expr: &SiteExpr) -> Result<Value> {
                 Arithmetic::Subtract => left.checked_sub(right),
                 Arithmetic::Multiply => left.checked_mul(right),
             };
-            let fits = match ty {
+            let in_range = match ty {
                 SqlType::Int4 => result.and_then(|n| i32::try_from(n).ok()).map(Value::Int4),
                 SqlType::Int8 => result.map(Value::Int8),
                 _ => return Err(unsupported_expression(expr)),
             };
-            fits.ok_or_else(|| Error::new(ErrorKind::NumericOutOfRange, format!("{ty} out of range")))
+            in_range.ok_or_else(|| Error::new(ErrorKind::NumericOutOfRange, format!("{ty} out of range")))
         }
         other => Err(unsupported_expression(other)),
     }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Table")]
-struct Early {
+struct TableV2 {
     id: RelationId,
     name: String,
     columns: Vec<Column>,
@@ -28,13 +28,13 @@ struct Early {
     read_balance: ReadBalance,
     on_replica_down: OnReplicaDown,
     #[serde(skip)]
-    splitting: RepartitionState,
+    repartitioning: RepartitionState,
 }
 
-pub(super) fn serialize<S: Serializer>(table: &Table, to: S) -> Result<S::Ok, S::Error> {
-    Early::serialize(table, to)
+pub(super) fn serialize<S: Serializer>(table: &Table, serializer: S) -> Result<S::Ok, S::Error> {
+    TableV2::serialize(table, serializer)
 }
 
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Box<Table>, D::Error> {
-    Early::deserialize(from).map(Box::new)
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Table>, D::Error> {
+    TableV2::deserialize(deserializer).map(Box::new)
 }

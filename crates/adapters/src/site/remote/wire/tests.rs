@@ -18,7 +18,7 @@ fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-fn at() -> ReplicaRef {
+fn replica_ref() -> ReplicaRef {
     ReplicaRef { site: SiteId(3), fragment: FragmentId(400), table: 5, definition: Definition::None }
 }
 
@@ -62,10 +62,10 @@ fn expressions() -> Vec<SiteExpr> {
         SiteExpr::Widen(one(), SqlType::Int8),
     ];
     use Comparison::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual, NotEqual};
-    let compared = [Equal, NotEqual, Less, LessOrEqual, Greater, GreaterOrEqual];
-    all.extend(compared.map(|how| SiteExpr::Compare(how, one(), one())));
-    let computed = [Arithmetic::Add, Arithmetic::Subtract, Arithmetic::Multiply];
-    all.extend(computed.map(|how| SiteExpr::Arithmetic(how, one(), one(), SqlType::Int4)));
+    let comparisons = [Equal, NotEqual, Less, LessOrEqual, Greater, GreaterOrEqual];
+    all.extend(comparisons.map(|operator| SiteExpr::Compare(operator, one(), one())));
+    let operations = [Arithmetic::Add, Arithmetic::Subtract, Arithmetic::Multiply];
+    all.extend(operations.map(|operator| SiteExpr::Arithmetic(operator, one(), one(), SqlType::Int4)));
     use Aggregate::{Any, Count, Every, Max, Min, Sum};
     all.extend([Count, Sum, Min, Max, Every, Any].map(|function| SiteExpr::Aggregate {
         function,
@@ -82,7 +82,7 @@ fn expressions() -> Vec<SiteExpr> {
 
 fn query() -> SiteQuery<ReplicaRef> {
     let expr = || SiteExpr::Column { source: 1, position: 2, ty: SqlType::Text };
-    let source = |join| Source { replica: at(), beside: vec![FragmentId(401)], join };
+    let source = |join| Source { replica: replica_ref(), extra_fragments: vec![FragmentId(401)], join };
     let joins = [SourceJoin::First, SourceJoin::Inner(vec![expr()]), SourceJoin::Left(vec![expr()])];
     SiteQuery {
         sources: joins.map(source).into(),
@@ -112,33 +112,37 @@ fn requests() -> Vec<Request<'static>> {
     let (old, new) = (values(), vec![Value::Null]);
     let changes = vec![RowChange::Insert(values()), RowChange::Update { old, new }, RowChange::Delete(vec![])];
     let site_requests = vec![
-        SiteRequest::Read(vec![RowRequest { at: at(), key: key(), columns: ColumnMask::new(&[0, 70]) }]),
+        SiteRequest::Read(vec![RowRequest {
+            replica_ref: replica_ref(),
+            key: key(),
+            columns: ColumnMask::new(&[0, 70]),
+        }]),
         SiteRequest::Statistics(SiteId(3), FragmentId(4)),
         SiteRequest::Purge(SiteId(3), FragmentId(4)),
         SiteRequest::Prepared(SiteId(3)),
         SiteRequest::Finish(SiteId(3), Cow::Owned(name()), true),
-        SiteRequest::Outcome { run: 1, commit: 2 },
+        SiteRequest::Outcome { server_process_id: 1, commit: 2 },
     ];
     let mut all = vec![
         Request::TakeSnapshot,
-        Request::Get(at(), key()),
-        Request::Scan(at(), request),
-        Request::Lock(at(), keys(), LockMode::Shared, LockWait::Wait),
-        Request::Lock(at(), keys(), LockMode::Exclusive, LockWait::NoWait),
-        Request::Lock(at(), keys(), LockMode::Exclusive, LockWait::SkipLocked),
-        Request::FindUnique(at(), Some(IndexId(1)), key(), LockMode::Shared),
-        Request::Apply(at(), Cow::Owned(changes)),
-        Request::UpdateRow(at(), key(), Cow::Owned(vec![(1, expressions().remove(0))])),
-        Request::BuildIndex(at(), IndexId(1)),
-        Request::Define(at(), Definition::None),
-        Request::Misplaced(at()),
-        Request::Digest(at(), Cow::Owned(range)),
-        Request::Drift(at()),
-        Request::Clear(at()),
+        Request::Get(replica_ref(), key()),
+        Request::Scan(replica_ref(), request),
+        Request::Lock(replica_ref(), keys(), LockMode::Shared, LockWait::Wait),
+        Request::Lock(replica_ref(), keys(), LockMode::Exclusive, LockWait::NoWait),
+        Request::Lock(replica_ref(), keys(), LockMode::Exclusive, LockWait::SkipLocked),
+        Request::FindUnique(replica_ref(), Some(IndexId(1)), key(), LockMode::Shared),
+        Request::Apply(replica_ref(), Cow::Owned(changes)),
+        Request::UpdateRow(replica_ref(), key(), Cow::Owned(vec![(1, expressions().remove(0))])),
+        Request::BuildIndex(replica_ref(), IndexId(1)),
+        Request::Define(replica_ref(), Definition::None),
+        Request::Misplaced(replica_ref()),
+        Request::Digest(replica_ref(), Cow::Owned(range)),
+        Request::Drift(replica_ref()),
+        Request::Clear(replica_ref()),
         Request::Commit(5),
         Request::Prepare(Cow::Owned(name())),
         Request::Query(Box::new(query())),
-        Request::Version(at()),
+        Request::Version(replica_ref()),
     ];
     all.extend(site_requests.into_iter().map(Request::Site));
     all
@@ -146,22 +150,22 @@ fn requests() -> Vec<Request<'static>> {
 
 fn responses() -> Result<Vec<Vec<u8>>> {
     let error = Error::new(ErrorKind::LockTimeout, "late").detail("d").hint("h").position(3).constraint("c").table("t");
-    let misplaced = Misplaced { rows: 1, key: vec![Value::Int4(1)], place: vec![] };
-    let since = Some(5);
+    let misplaced = Misplaced { rows: 1, key: vec![Value::Int4(1)], fragmentation_key: vec![] };
+    let prepared_at = Some(5);
     Ok(vec![
         encode(&BranchStatus { writes: true, locks: false })?,
         encode(&Notification::Greeting(Greeting { process_id: 1, owner: 2 }))?,
         encode(&Notification::Blocked(vec![3]))?,
-        encode(&[Part::Batch, Part::End])?,
+        encode(&[ScanFrameKind::Batch, ScanFrameKind::End])?,
         encode(&Ok::<_, Error>(Some(values())))?,
         encode(&Err::<(), _>(error.indeterminate().before_any_effect()))?,
         encode(&LockedRow { locked: true, row: Some(vec![]), changed: false })?,
-        encode(&[PlacementCheck::All, PlacementCheck::AllBut(misplaced), PlacementCheck::Unknown])?,
+        encode(&[PlacementCheck::AllPlaced, PlacementCheck::SomeMisplaced(misplaced), PlacementCheck::Unknown])?,
         encode(&Digest { rows: 1, sum: 1 << 70 })?,
         encode(&Drift { object: "o".into(), detail: "d".into(), readable: true })?,
-        encode(&FragmentStatistics { rows: 1, bytes: 2, modifications: 3 })?,
-        encode(&PreparedBranch { name: PreparedName::new("atoll_1")?, since })?,
-        encode(&[FinishOutcome::Now, FinishOutcome::Missing])?,
+        encode(&FragmentStatistics { rows: 1, bytes: 2, change_version: 3 })?,
+        encode(&PreparedBranch { name: PreparedName::new("atoll_1")?, prepared_at })?,
+        encode(&[FinishOutcome::Resolved, FinishOutcome::Missing])?,
         encode(&[Outcome::Completed(Ok(Timestamp(9))), Outcome::NotReceived, Outcome::Unknown])?,
     ])
 }
@@ -221,7 +225,7 @@ fn table() -> Table {
         replication: Replication::All,
         read_balance: ReadBalance::RoundRobin,
         on_replica_down: OnReplicaDown::Refuse,
-        splitting: Default::default(),
+        repartitioning: Default::default(),
     }
 }
 

@@ -18,11 +18,11 @@ const TABLES: [(&str, &str); 4] = [
     ("leaderless", "replicas = 3, replication = 'leaderless', write_quorum = 2, read_quorum = 2"),
 ];
 
-const NOT_SERVING: &str = "SELECT (SELECT count(*) FROM atoll.replicas WHERE state <> 'serving')
+const COUNT_NOT_SERVING_SQL: &str = "SELECT (SELECT count(*) FROM atoll.replicas WHERE state <> 'serving')
     + (SELECT count(*) FROM atoll.group_members WHERE role NOT IN ('leader', 'follower'))
     + (SELECT count(*) FROM atoll.leaderless_copies WHERE in_sync IS NOT TRUE)";
 
-fn create(client: &mut Client, table: &str, options: &str) {
+fn create_table(client: &mut Client, table: &str, options: &str) {
     let options = ["fragments = 3", options].join(", ");
     let options = options.trim_end_matches(", ");
     run(client, &format!("CREATE TABLE {table} (id int PRIMARY KEY, n int) PARTITION BY HASH (id) WITH ({options})"));
@@ -37,7 +37,7 @@ fn cluster_with_tables() -> Cluster {
     let cluster = Cluster::start(3);
     let mut client = connect(&cluster);
     for (table, options) in TABLES {
-        create(&mut client, table, options);
+        create_table(&mut client, table, options);
         insert(&mut client, table, 1, 600);
         run(&mut client, &format!("SPLIT FRAGMENT {table}_0"));
     }
@@ -46,7 +46,9 @@ fn cluster_with_tables() -> Cluster {
 
 /// Waits until all replicas are rebuilt and consistent.
 fn wait_until_rebuilt(cluster: &Cluster) -> TestResult {
-    cluster.eventually("all replicas are serving", |client| Ok(client.query(NOT_SERVING)?.scalar() == Some("0")))?;
+    cluster.eventually("all replicas are serving", |client| {
+        Ok(client.query(COUNT_NOT_SERVING_SQL)?.scalar() == Some("0"))
+    })?;
     Ok(cluster.eventually("all replicas are consistent", |client| {
         Ok(client.query("VERIFY ALL")?.rows.iter().all(|row| row[3].as_deref() == Some("summary")))
     })?)
@@ -54,7 +56,7 @@ fn wait_until_rebuilt(cluster: &Cluster) -> TestResult {
 
 /// Checks every table's row count and sum through every running node. A read may fail for a while, but must never
 /// return a wrong result.
-fn expect_everywhere(cluster: &Cluster, count: &str, sum: &str) -> TestResult {
+fn assert_totals_on_all_nodes(cluster: &Cluster, count: &str, sum: &str) -> TestResult {
     for id in (1..=cluster.size()).filter(|id| cluster.node(*id).is_running()) {
         for (table, _) in TABLES {
             cluster.eventually("a table can be read", |_| {
@@ -69,11 +71,11 @@ fn expect_everywhere(cluster: &Cluster, count: &str, sum: &str) -> TestResult {
 
 /// Waits until a node rejects clients with a message that contains `words`.
 fn wait_until_rejecting(cluster: &Cluster, id: usize, words: &str) -> TestResult {
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     loop {
         match cluster.node(id).connect() {
             Err(error) if error.to_string().contains(words) => break,
-            other => assert!(began.elapsed().as_secs() < 60, "node {id}: {:?}", other.map(drop)),
+            other => assert!(started.elapsed().as_secs() < 60, "node {id}: {:?}", other.map(drop)),
         }
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
@@ -89,14 +91,14 @@ fn replaced_disks_are_rebuilt_one_at_a_time() -> TestResult {
         cluster.kill(id);
         cluster.replace_disk(id, None)?;
         cluster.restart(id)?;
-        expect_everywhere(&cluster, "600", "600")?;
+        assert_totals_on_all_nodes(&cluster, "600", "600")?;
         wait_until_rebuilt(&cluster)?;
     }
     let mut client = connect(&cluster);
     for (table, _) in TABLES {
         run(&mut client, &format!("MERGE FRAGMENTS {table}_0, {table}_3"));
     }
-    expect_everywhere(&cluster, "600", "600")
+    assert_totals_on_all_nodes(&cluster, "600", "600")
 }
 
 #[test]
@@ -104,7 +106,7 @@ fn empty_nodes_rejoin_after_a_long_absence() -> TestResult {
     let mut cluster = Cluster::start(3);
     cluster.add()?;
     let mut client = connect(cluster.node(1));
-    create(&mut client, "t", "replicas = 2, replication = 'all'");
+    create_table(&mut client, "t", "replicas = 2, replication = 'all'");
     insert(&mut client, "t", 1, 100);
     // Node 3 was started with `--join` and node 4 with `--spare`. Each stays down until the last comparison of
     // high-water marks has expired.
@@ -130,15 +132,15 @@ fn empty_nodes_rejoin_after_a_long_absence() -> TestResult {
 fn founder_restored_from_single_node_backup_rejoins() -> TestResult {
     let mut cluster = Cluster::start(1);
     cluster.stop(1)?;
-    let copy = cluster.copy_disk(1)?;
+    let backup = cluster.copy_disk(1)?;
     cluster.restart(1)?;
     cluster.add()?;
     cluster.add()?;
     let mut client = connect(cluster.node(2));
-    create(&mut client, "t", "replicas = 2, replication = 'all'");
+    create_table(&mut client, "t", "replicas = 2, replication = 'all'");
     insert(&mut client, "t", 1, 100);
     cluster.kill(1);
-    cluster.replace_disk(1, Some(&copy))?;
+    cluster.replace_disk(1, Some(&backup))?;
     cluster.restart(1)?;
     wait_until_rebuilt(&cluster)?;
     assert_eq!(rows(&mut connect(cluster.node(1)), "SELECT count(*) FROM t"), ["100"]);
@@ -149,15 +151,15 @@ fn founder_restored_from_single_node_backup_rejoins() -> TestResult {
 fn rejects_clone_of_running_node() -> TestResult {
     let (mut cluster, mut other) = (cluster_with_tables(), Cluster::start(3));
     cluster.stop(3)?;
-    let copy = cluster.copy_disk(3)?;
+    let backup = cluster.copy_disk(3)?;
     cluster.restart(3)?;
     // Start a clone of node 3's data directory at another address.
     (1..=3).for_each(|id| other.kill(id));
-    other.replace_disk(3, Some(&copy))?;
+    other.replace_disk(3, Some(&backup))?;
     other.launch(3)?;
     assert!(!other.wait_for_exit(3)?);
     other.wait_for_log_line(3, &["node 3 of this cluster is already running"])?;
-    expect_everywhere(&cluster, "600", "600")?;
+    assert_totals_on_all_nodes(&cluster, "600", "600")?;
     assert!(!cluster.logs().contains("has lost data"), "{}", cluster.logs());
     Ok(())
 }
@@ -166,7 +168,7 @@ fn rejects_clone_of_running_node() -> TestResult {
 fn restored_node_serves_no_stale_rows() -> TestResult {
     let mut cluster = cluster_with_tables();
     cluster.stop(3)?;
-    let copy = cluster.copy_disk(3)?;
+    let backup = cluster.copy_disk(3)?;
     cluster.restart(3)?;
     wait_until_rebuilt(&cluster)?;
     let mut client = connect(cluster.node(1));
@@ -175,12 +177,12 @@ fn restored_node_serves_no_stale_rows() -> TestResult {
         run(&mut client, &format!("DELETE FROM {table} WHERE id > 500"));
     }
     cluster.stop(3)?;
-    cluster.replace_disk(3, Some(&copy))?;
+    cluster.replace_disk(3, Some(&backup))?;
     cluster.restart(3)?;
-    expect_everywhere(&cluster, "500", "1000")?;
+    assert_totals_on_all_nodes(&cluster, "500", "1000")?;
     wait_until_rebuilt(&cluster)?;
     cluster.kill(1);
-    expect_everywhere(&cluster, "500", "1000")
+    assert_totals_on_all_nodes(&cluster, "500", "1000")
 }
 
 #[test]
@@ -188,13 +190,13 @@ fn fragment_without_current_replica_fails_until_loss_is_accepted() -> TestResult
     let mut cluster = Cluster::start(3);
     let mut client = connect(cluster.node(1));
     run(&mut client, "CREATE TABLE single (id int PRIMARY KEY, n int) TABLESPACE node3");
-    let both = "sites = 'node2, node3', replication = 'all', on_replica_down = 'catch_up'";
-    run(&mut client, &format!("CREATE TABLE pair (id int PRIMARY KEY, n int) WITH ({both})"));
-    run(&mut client, &format!("CREATE TABLE tied (id int PRIMARY KEY, n int) WITH ({both})"));
+    let options = "sites = 'node2, node3', replication = 'all', on_replica_down = 'catch_up'";
+    run(&mut client, &format!("CREATE TABLE pair (id int PRIMARY KEY, n int) WITH ({options})"));
+    run(&mut client, &format!("CREATE TABLE tied (id int PRIMARY KEY, n int) WITH ({options})"));
     insert(&mut client, "single", 1, 10);
     insert(&mut client, "tied", 1, 10);
     cluster.stop(3)?;
-    let copy = cluster.copy_disk(3)?;
+    let backup = cluster.copy_disk(3)?;
     cluster.restart(3)?;
     wait_until_rebuilt(&cluster)?;
     let mut client = connect(cluster.node(1));
@@ -207,7 +209,7 @@ fn fragment_without_current_replica_fails_until_loss_is_accepted() -> TestResult
         .eventually("a write succeeds without node 2", |c| c.query("INSERT INTO pair VALUES (31, 1)").map(|_| true))?;
     cluster.eventually("a write succeeds without node 2", |c| c.query("UPDATE tied SET n = 3").map(|_| true))?;
     cluster.kill(3);
-    cluster.replace_disk(3, Some(&copy))?;
+    cluster.replace_disk(3, Some(&backup))?;
     cluster.launch(2)?;
     cluster.restart(3)?;
 
@@ -228,8 +230,8 @@ fn fragment_without_current_replica_fails_until_loss_is_accepted() -> TestResult
         assert_eq!(expect_sql_error(&mut client, "SELECT count(*) FROM pair").0, "XX001");
     }
     let mut client = connect(cluster.node(2));
-    let lost = "SELECT table_name FROM atoll.replicas WHERE state = 'lost' ORDER BY 1";
-    assert_eq!(rows(&mut client, lost), ["pair", "single", "tied"]);
+    let lost_tables_sql = "SELECT table_name FROM atoll.replicas WHERE state = 'lost' ORDER BY 1";
+    assert_eq!(rows(&mut client, lost_tables_sql), ["pair", "single", "tied"]);
     assert!(cluster.node(1).get("/metrics")?.1.contains("atoll_table_lost_fragments{table=\"single\"} 1"));
     await_query_result(&mut client, "SELECT count(*) FROM atoll.site_states WHERE state = 'down'", &["0"]);
     let mut coordinator = connect(cluster.node(cluster.coordinator()?));
@@ -242,8 +244,8 @@ fn fragment_without_current_replica_fails_until_loss_is_accepted() -> TestResult
     run(&mut client, "ACCEPT DATA LOSS FOR FRAGMENT tied USING node2");
     assert_eq!(rows(&mut client, "SELECT sum(n) FROM tied"), ["20"]);
     run(&mut client, "ACCEPT DATA LOSS ON SITE node3");
-    let accepted = |name: &str| format!("{:?}", client.notices()).contains(name);
-    assert!(accepted("single") && accepted("pair"), "{:?}", client.notices());
+    let notice_mentions = |name: &str| format!("{:?}", client.notices()).contains(name);
+    assert!(notice_mentions("single") && notice_mentions("pair"), "{:?}", client.notices());
     assert_eq!(rows(&mut client, "SELECT count(*) FROM single"), ["10"], "the restored rows");
     assert_eq!(rows(&mut client, "SELECT count(*) FROM pair"), ["30"], "the rows of the replica with the most rows");
     insert(&mut client, "single", 11, 20);
@@ -257,7 +259,7 @@ fn every_replica_kind_can_be_rebuilt() -> TestResult {
     for (table, _) in TABLES {
         run(&mut client, &format!("REBUILD FRAGMENT {table}_1 AT node3"));
     }
-    expect_everywhere(&cluster, "600", "600")?;
+    assert_totals_on_all_nodes(&cluster, "600", "600")?;
     wait_until_rebuilt(&cluster)
 }
 
@@ -265,14 +267,14 @@ fn every_replica_kind_can_be_rebuilt() -> TestResult {
 fn stale_node_does_not_vote_while_node_with_its_commits_is_down() -> TestResult {
     let mut cluster = cluster_with_tables();
     cluster.stop(3)?;
-    let copy = cluster.copy_disk(3)?;
+    let backup = cluster.copy_disk(3)?;
     cluster.restart(3)?;
     wait_until_rebuilt(&cluster)?;
     cluster.stop(2)?;
     cluster.eventually("a write succeeds without node 2", |c| c.query("UPDATE by_quorum SET n = 2").map(|_| true))?;
     cluster.kill(1);
     cluster.kill(3);
-    cluster.replace_disk(3, Some(&copy))?;
+    cluster.replace_disk(3, Some(&backup))?;
     cluster.launch(2)?;
     cluster.launch(3)?;
     for id in [2, 3] {
@@ -290,16 +292,16 @@ fn stale_node_does_not_vote_while_node_with_its_commits_is_down() -> TestResult 
 fn stale_majority_stops_when_up_to_date_node_returns() -> TestResult {
     let mut cluster = Cluster::start(3);
     let mut client = connect(&cluster);
-    create(&mut client, "t", "replicas = 3, replication = 'quorum'");
+    create_table(&mut client, "t", "replicas = 3, replication = 'quorum'");
     insert(&mut client, "t", 1, 10);
     cluster.stop(3)?;
     cluster.stop(2)?;
-    let copy = cluster.copy_disk(3)?;
+    let backup = cluster.copy_disk(3)?;
     cluster.restart(3)?;
     cluster.eventually("a write succeeds without node 2", |c| c.query("UPDATE t SET n = 2").map(|_| true))?;
     cluster.stop(3)?;
     cluster.stop(1)?;
-    cluster.replace_disk(3, Some(&copy))?;
+    cluster.replace_disk(3, Some(&backup))?;
 
     // No running node can detect that node 3 was restored to an older state.
     cluster.launch(2)?;
@@ -341,18 +343,18 @@ fn founder_that_formed_second_cluster_stops_serving() -> TestResult {
 fn restores_whole_cluster_from_consistent_backups() -> TestResult {
     let mut cluster = cluster_with_tables();
     (1..=3).try_for_each(|id| cluster.stop(id))?;
-    let copies = (1..=3).map(|id| cluster.copy_disk(id)).collect::<Result<Vec<_>, _>>()?;
+    let backups = (1..=3).map(|id| cluster.copy_disk(id)).collect::<Result<Vec<_>, _>>()?;
     (1..=3).try_for_each(|id| cluster.launch(id))?;
     cluster.eventually("a write succeeds", |client| client.query("DELETE FROM by_quorum").map(|_| true))?;
     (1..=3).for_each(|id| cluster.kill(id));
 
-    cluster.replace_disk(3, Some(&copies[1]))?;
+    cluster.replace_disk(3, Some(&backups[1]))?;
     cluster.launch(3)?;
     assert!(!cluster.wait_for_exit(3)?);
     cluster.wait_for_log_line(3, &["the data directory belongs to node 2"])?;
 
-    (1..=3).try_for_each(|id| cluster.replace_disk(id, Some(&copies[id - 1])))?;
+    (1..=3).try_for_each(|id| cluster.replace_disk(id, Some(&backups[id - 1])))?;
     (1..=3).try_for_each(|id| cluster.launch(id))?;
-    expect_everywhere(&cluster, "600", "600")?;
+    assert_totals_on_all_nodes(&cluster, "600", "600")?;
     wait_until_rebuilt(&cluster)
 }

@@ -2,7 +2,7 @@
 //!
 //! `ATOLL_DISK_ROUNDS` sets the number of rounds. `ATOLL_CLUSTER_SEED` reproduces the random choices.
 
-use super::{TABLES, TestResult, create, wait_until_rebuilt};
+use super::{TABLES, TestResult, create_table, wait_until_rebuilt};
 use atoll_e2e::cluster::Cluster;
 use atoll_e2e::rng::Rng;
 use atoll_e2e::server::Server;
@@ -44,17 +44,17 @@ fn missing_keys(
     expected: &BTreeSet<u32>,
 ) -> Result<Vec<u32>, atoll_e2e::wire::Error> {
     let reply = client.query(&format!("SELECT id FROM {table}"))?;
-    let found: BTreeSet<u32> = reply.rows.iter().filter_map(|row| row[0].as_ref()?.parse().ok()).collect();
-    Ok(expected.difference(&found).copied().collect())
+    let actual: BTreeSet<u32> = reply.rows.iter().filter_map(|row| row[0].as_ref()?.parse().ok()).collect();
+    Ok(expected.difference(&actual).copied().collect())
 }
 
 fn run_rounds(cluster: &mut Cluster, rng: &mut Rng) -> TestResult {
-    let mut copies = [None, None, None];
+    let mut backups = [None, None, None];
     for round in 0..env_number("ATOLL_DISK_ROUNDS").unwrap_or(4) {
         let id = 1 + rng.below(3);
-        if copies[id - 1].is_none() || rng.chance(30) {
+        if backups[id - 1].is_none() || rng.chance(30) {
             cluster.kill(id);
-            copies[id - 1] = Some(cluster.copy_disk(id)?);
+            backups[id - 1] = Some(cluster.copy_disk(id)?);
             cluster.restart(id)?;
             wait_until_rebuilt(cluster)?;
         }
@@ -64,10 +64,10 @@ fn run_rounds(cluster: &mut Cluster, rng: &mut Rng) -> TestResult {
                 cluster.eventually(&split, |client| client.query(&split).map(|_| true))?;
             }
         }
-        let copy = copies[id - 1].as_ref().filter(|_| rng.chance(50));
-        println!("round {round}: node {id} gets {} disk", if copy.is_some() { "a restored" } else { "an empty" });
+        let backup = backups[id - 1].as_ref().filter(|_| rng.chance(50));
+        println!("round {round}: node {id} gets {} disk", if backup.is_some() { "a restored" } else { "an empty" });
         cluster.kill(id);
-        cluster.replace_disk(id, copy)?;
+        cluster.replace_disk(id, backup)?;
         std::thread::sleep(Duration::from_millis(rng.below(2000) as u64));
         cluster.restart(id)?;
         wait_until_rebuilt(cluster)?;
@@ -76,21 +76,21 @@ fn run_rounds(cluster: &mut Cluster, rng: &mut Rng) -> TestResult {
 }
 
 #[test]
-fn no_acknowledged_row_is_lost_or_missed() -> TestResult {
+fn reads_see_every_acknowledged_row_across_disk_losses() -> TestResult {
     let seed = env_number("ATOLL_CLUSTER_SEED").unwrap_or_else(Rng::fresh_seed);
     println!("ATOLL_CLUSTER_SEED={seed}");
     let mut cluster = Cluster::start(3);
-    TABLES.iter().for_each(|(table, options)| create(&mut connect(&cluster), table, options));
+    TABLES.iter().for_each(|(table, options)| create_table(&mut connect(&cluster), table, options));
     let nodes: Vec<SocketAddr> = (1..=3).map(|id| cluster.node(id).address()).collect();
     let (nodes, stop) = (&nodes, &AtomicBool::new(false));
-    let (rounds_result, written) = std::thread::scope(|scope| {
+    let (rounds_result, client_results) = std::thread::scope(|scope| {
         let clients = TABLES.map(|(table, _)| scope.spawn(move || write_and_read(table, nodes, seed, stop)));
         let rounds_result = run_rounds(&mut cluster, &mut Rng::new(seed));
         stop.store(true, Ordering::Relaxed);
         (rounds_result, clients.map(|client| client.join().expect("client thread should not panic")))
     });
     rounds_result?;
-    for ((table, _), acknowledged) in TABLES.iter().zip(written) {
+    for ((table, _), acknowledged) in TABLES.iter().zip(client_results) {
         let acknowledged = acknowledged.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
         println!("{table}: {} rows acknowledged", acknowledged.len());
         assert!(!acknowledged.is_empty(), "{table}");

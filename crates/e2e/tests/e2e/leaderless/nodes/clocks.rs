@@ -5,9 +5,9 @@ use crate::leaderless::{NO_ROWS, THREE_REPLICAS, tombstones_sql};
 use atoll_e2e::cluster::{Cluster, clock_offset};
 
 /// Inserts the same key concurrently on two nodes, in the given order. Returns the ID of the node whose row wins.
-fn race(cluster: &SharedCluster, key: usize, [first, second]: [usize; 2]) -> Vec<String> {
+fn winner_of_concurrent_inserts(cluster: &SharedCluster, key: usize, [first, second]: [usize; 2]) -> Vec<String> {
     let insert = |id: usize| format!("INSERT INTO t VALUES ({key}, {id})");
-    cluster.race([(first, &insert(first)), (second, &insert(second))]);
+    cluster.write_concurrently([(first, &insert(first)), (second, &insert(second))]);
     cluster.await_convergence("t");
     cluster.run(first, &format!("SELECT writer FROM t WHERE id = {key}"))
 }
@@ -36,13 +36,13 @@ fn timestamps_order_only_concurrent_writes() -> std::io::Result<()> {
 
     // Once the clock is corrected, the earlier skew has no lasting effect.
     set_clock(vec![]);
-    cluster.await_all();
-    assert_eq!(race(&cluster, 1, [3, 1]), ["1"]);
-    assert_eq!(race(&cluster, 2, [1, 3]), ["3"]);
+    cluster.await_full_connectivity();
+    assert_eq!(winner_of_concurrent_inserts(&cluster, 1, [3, 1]), ["1"]);
+    assert_eq!(winner_of_concurrent_inserts(&cluster, 2, [1, 3]), ["3"]);
 
     set_clock(clock_offset("+1h")?);
-    cluster.await_all();
-    assert_eq!(race(&cluster, 3, [3, 2]), ["3"]);
+    cluster.await_full_connectivity();
+    assert_eq!(winner_of_concurrent_inserts(&cluster, 3, [3, 2]), ["3"]);
     for id in [3, 2, 1, 3, 1, 2] {
         cluster.run(id, &format!("UPDATE t SET writer = {id}"));
         cluster.assert_converges_to("t", "SELECT DISTINCT writer FROM t", &[id.to_string()]);
@@ -62,7 +62,7 @@ fn timestamps_order_only_concurrent_writes() -> std::io::Result<()> {
         cluster.run(2, "INSERT INTO t VALUES (0, 2)");
         cluster.assert_converges_to("t", "SELECT * FROM t", &["0,2"]);
     }
-    let lost = cluster.run(1, "SELECT key ->> 'id', site FROM atoll.lost_updates ORDER BY 1");
-    assert_eq!(lost, ["1,node3", "2,main", "3,node2"]);
+    let lost_updates = cluster.run(1, "SELECT key ->> 'id', site FROM atoll.lost_updates ORDER BY 1");
+    assert_eq!(lost_updates, ["1,node3", "2,main", "3,node2"]);
     Ok(())
 }

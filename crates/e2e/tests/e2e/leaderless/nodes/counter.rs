@@ -26,18 +26,18 @@ struct CounterWorkload<'a> {
     forwarders: [Forwarder; NODES.len()],
     /// The limit on the number of increments started so far. It is raised in steps, so that some increments remain for
     /// each fault.
-    allowed: AtomicUsize,
-    begun: AtomicUsize,
-    done: AtomicUsize,
+    start_limit: AtomicUsize,
+    started_count: AtomicUsize,
+    completed_count: AtomicUsize,
     /// The number of attempts rejected as duplicates of an earlier, successful attempt.
-    recognized: AtomicUsize,
+    detected_duplicates: AtomicUsize,
     is_stopped: AtomicBool,
 }
 
 impl CounterWorkload<'_> {
-    fn connect(&self, at: usize) -> Result<Client, Error> {
-        let connect = || Client::connect(self.forwarders[at].address(), "atoll", "atoll");
-        let client = self.cluster.cluster().node(NODES[at]).within(connect)??;
+    fn connect(&self, node_index: usize) -> Result<Client, Error> {
+        let connect = || Client::connect(self.forwarders[node_index].address(), "atoll", "atoll");
+        let client = self.cluster.cluster().node(NODES[node_index]).run_in_namespace(connect)??;
         // An attempt that times out may still take effect later.
         client.set_timeout(Duration::from_secs(2))?;
         Ok(client)
@@ -47,7 +47,7 @@ impl CounterWorkload<'_> {
         client.query(&format!("SET atoll.request_id = 'request-{request}'"))?;
         match client.query("UPDATE hits SET n = n + 1 WHERE id = 1") {
             Err(error) if error.sqlstate() == Some("23505") && client.constraint() == Some("atoll_request_id") => {
-                self.recognized.fetch_add(1, SeqCst);
+                self.detected_duplicates.fetch_add(1, SeqCst);
                 Ok(())
             }
             outcome => outcome.map(|reply| assert_eq!(reply.tag, "UPDATE 1")),
@@ -57,18 +57,18 @@ impl CounterWorkload<'_> {
     /// Runs one client, which rotates through the nodes.
     fn run_client(&self, first: usize) {
         let (mut sessions, mut request) = (NODES.map(|_| None), None);
-        let may_begin = |begun| (begun < self.allowed.load(SeqCst)).then_some(begun + 1);
-        for at in (first..).map(|turn| turn % NODES.len()).take_while(|_| !self.is_stopped.load(SeqCst)) {
-            request = request.or_else(|| self.begun.fetch_update(SeqCst, SeqCst, may_begin).ok());
+        let claim_next = |started_count| (started_count < self.start_limit.load(SeqCst)).then_some(started_count + 1);
+        for node_index in (first..).map(|turn| turn % NODES.len()).take_while(|_| !self.is_stopped.load(SeqCst)) {
+            request = request.or_else(|| self.started_count.fetch_update(SeqCst, SeqCst, claim_next).ok());
             let Some(number) = request else {
                 std::thread::sleep(Duration::from_millis(5));
                 continue;
             };
-            let session = sessions[at].take().map_or_else(|| self.connect(at), Ok);
+            let session = sessions[node_index].take().map_or_else(|| self.connect(node_index), Ok);
             match session.and_then(|mut client| self.attempt(&mut client, number).map(|()| client)) {
                 Ok(client) => {
-                    (sessions[at], request) = (Some(client), None);
-                    self.done.fetch_add(1, SeqCst);
+                    (sessions[node_index], request) = (Some(client), None);
+                    self.completed_count.fetch_add(1, SeqCst);
                 }
                 Err(error) => assert!(error.sqlstate().is_none_or(|s| is_transient(s) || is_interrupted(s)), "{error}"),
             }
@@ -76,21 +76,21 @@ impl CounterWorkload<'_> {
     }
 
     /// Allows `count` additional increments, injects a fault when half of them have completed, and waits for the rest.
-    fn run_with_fault(&self, more: usize, inject_fault: impl FnOnce()) {
-        let before = self.allowed.fetch_add(more, SeqCst);
-        self.await_done(before + more / 2);
+    fn run_with_fault(&self, count: usize, inject_fault: impl FnOnce()) {
+        let before = self.start_limit.fetch_add(count, SeqCst);
+        self.await_completed(before + count / 2);
         inject_fault();
-        self.await_done(before + more);
+        self.await_completed(before + count);
     }
 
-    fn await_done(&self, count: usize) {
-        let (mut last, mut since) = (0, Instant::now());
+    fn await_completed(&self, count: usize) {
+        let (mut last, mut last_progress_at) = (0, Instant::now());
         while last < count {
-            let done = self.done.load(SeqCst);
-            if done > last {
-                (last, since) = (done, Instant::now());
+            let completed_count = self.completed_count.load(SeqCst);
+            if completed_count > last {
+                (last, last_progress_at) = (completed_count, Instant::now());
             }
-            assert!(since.elapsed() < CLUSTER_TIMEOUT, "no progress after {done} increments");
+            assert!(last_progress_at.elapsed() < CLUSTER_TIMEOUT, "no progress after {completed_count} increments");
             std::thread::sleep(Duration::from_millis(2));
         }
     }
@@ -107,58 +107,61 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn counter_is_exact_despite_retries_and_partitions() {
-    let Some(bed) = SharedCluster::start_partitionable() else { return };
+    let Some(shared_cluster) = SharedCluster::start_partitionable() else { return };
     let total: usize = env_value("ATOLL_LEADERLESS_INCREMENTS").unwrap_or(2000);
-    bed.run(
+    shared_cluster.run(
         1,
         &format!("CREATE TABLE hits (id int PRIMARY KEY, n counter) WITH ({THREE_REPLICAS}, conflict = 'crdt')"),
     );
-    bed.run(1, "INSERT INTO hits VALUES (1, 0)");
-    bed.await_convergence("hits");
+    shared_cluster.run(1, "INSERT INTO hits VALUES (1, 0)");
+    shared_cluster.await_convergence("hits");
     let forwarders = NODES.map(|id| {
-        let cluster = bed.cluster();
+        let cluster = shared_cluster.cluster();
         let node = cluster.node(id);
-        let forwarder = node.within(|| Forwarder::to(node.address())).flatten().expect("forwarder should bind a port");
+        let forwarder =
+            node.run_in_namespace(|| Forwarder::to(node.address())).flatten().expect("forwarder should bind a port");
         forwarder.drop_responses("UPDATE 1", DROPPED_RESPONSE_PERCENT, Rng::new(id as u64));
         forwarder
     });
-    let [allowed, begun, done, recognized] = Default::default();
+    let [start_limit, started_count, completed_count, detected_duplicates] = Default::default();
     let workload = &CounterWorkload {
-        cluster: &bed,
+        cluster: &shared_cluster,
         forwarders,
-        allowed,
-        begun,
-        done,
-        recognized,
+        start_limit,
+        started_count,
+        completed_count,
+        detected_duplicates,
         is_stopped: AtomicBool::new(false),
     };
 
-    let began = Instant::now();
+    let start_time = Instant::now();
     std::thread::scope(|scope| {
         let _stop_guard = StopOnDrop(&workload.is_stopped);
         for first in 0..CLIENTS {
             scope.spawn(move || workload.run_client(first));
         }
-        let part = total / 5;
+        let increments_per_fault = total / 5;
         for is_coordinator in [false, true] {
-            let coordinator = bed.cluster().coordinator().expect("cluster should have a coordinator");
+            let coordinator = shared_cluster.cluster().coordinator().expect("cluster should have a coordinator");
             let id = if is_coordinator { coordinator } else { coordinator % NODES.len() + 1 };
-            workload.run_with_fault(part, || bed.cut_off(id));
-            bed.await_minority_mode(id);
-            workload.run_with_fault(part, || bed.for_each_link(id, Network::heal));
-            bed.await_all();
+            workload.run_with_fault(increments_per_fault, || shared_cluster.isolate_node(id));
+            shared_cluster.await_minority_mode(id);
+            workload.run_with_fault(increments_per_fault, || shared_cluster.for_each_link(id, Network::heal));
+            shared_cluster.await_full_connectivity();
         }
-        workload.run_with_fault(total - 4 * part, || ());
+        workload.run_with_fault(total - 4 * increments_per_fault, || ());
     });
 
-    let (dropped, recognized) =
-        (workload.forwarders.iter().map(Forwarder::dropped_responses).sum::<usize>(), workload.recognized.load(SeqCst));
+    let (dropped, detected_duplicates) = (
+        workload.forwarders.iter().map(Forwarder::dropped_responses).sum::<usize>(),
+        workload.detected_duplicates.load(SeqCst),
+    );
     println!(
-        "{total} increments in {:.1?}: {dropped} responses dropped, {recognized} duplicates detected",
-        began.elapsed()
+        "{total} increments in {:.1?}: {dropped} responses dropped, {detected_duplicates} duplicates detected",
+        start_time.elapsed()
     );
     assert!(dropped * 100 > total * DROPPED_RESPONSE_PERCENT / 2, "too few responses were dropped");
-    assert!(recognized > 0, "no replica detected a duplicate request");
-    bed.await_rows(&NODES, "SELECT n FROM hits", &[total.to_string()]);
-    bed.assert_converges_to("hits", "SELECT n FROM hits", &[total.to_string()]);
+    assert!(detected_duplicates > 0, "no replica detected a duplicate request");
+    shared_cluster.await_rows(&NODES, "SELECT n FROM hits", &[total.to_string()]);
+    shared_cluster.assert_converges_to("hits", "SELECT n FROM hits", &[total.to_string()]);
 }

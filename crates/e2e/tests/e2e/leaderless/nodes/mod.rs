@@ -1,10 +1,10 @@
 //! Tests for leaderless tables on three nodes with one site each. A client reads the replica on its own node.
 
-mod absence;
 mod clocks;
 mod counter;
-mod cut;
-mod racing;
+mod network_partition;
+mod node_down;
+mod races;
 mod replicas;
 mod retries;
 mod rounds;
@@ -28,7 +28,7 @@ const NODES: [usize; 3] = [1, 2, 3];
 const MINORITY_REASONS: [&str; 2] = ["no majority", "in doubt"];
 
 /// Returns the name of a node's site.
-fn site(id: usize) -> &'static str {
+fn site_name(id: usize) -> &'static str {
     ["main", "node2", "node3"][id - 1]
 }
 
@@ -37,14 +37,14 @@ fn env_value<T: std::str::FromStr>(name: &str) -> Option<T> {
 }
 
 /// Formats each row as comma-separated values, with `-` for NULL.
-fn lines(reply: &Reply) -> Vec<String> {
+fn format_rows(reply: &Reply) -> Vec<String> {
     let line =
         |row: &Vec<Option<String>>| row.iter().map(|v| v.as_deref().unwrap_or("-")).collect::<Vec<_>>().join(",");
     reply.rows.iter().map(line).collect()
 }
 
 /// Returns true if the statement had no effect and failed only because a coordinator failover was in progress.
-fn is_between_terms(error: &Error) -> bool {
+fn is_failover_error(error: &Error) -> bool {
     matches!(error.sqlstate(), Some("57P03" | "57R01" | "40001"))
 }
 
@@ -55,7 +55,7 @@ impl SharedCluster {
     fn new(cluster: Cluster) -> Self {
         let shared = SharedCluster(RwLock::new(cluster));
         for id in NODES {
-            shared.run(id, &format!("CREATE TABLE only_at_{id} (id int) TABLESPACE {}", site(id)));
+            shared.run(id, &format!("CREATE TABLE only_at_{id} (id int) TABLESPACE {}", site_name(id)));
         }
         shared
     }
@@ -98,7 +98,7 @@ impl SharedCluster {
     /// Runs `sql` in a new session and returns its rows, or the error message as the only row.
     fn rows_or_error(&self, id: usize, sql: &str) -> Vec<String> {
         match self.connect(id).and_then(|mut client| client.query(sql)) {
-            Ok(reply) => lines(&reply),
+            Ok(reply) => format_rows(&reply),
             Err(error) => vec![error.to_string()],
         }
     }
@@ -107,11 +107,11 @@ impl SharedCluster {
     /// its result.
     #[track_caller]
     fn run_with_retry(&self, id: usize, sql: &str, is_retryable: fn(&Error) -> bool) -> (Client, Result<Reply, Error>) {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             let mut client = self.session(id);
             match client.query(sql) {
-                Err(error) if is_retryable(&error) && began.elapsed() < CLUSTER_TIMEOUT => {
+                Err(error) if is_retryable(&error) && started.elapsed() < CLUSTER_TIMEOUT => {
                     println!("retrying on node {id}, {sql}: {error}")
                 }
                 outcome => return (client, outcome),
@@ -124,9 +124,9 @@ impl SharedCluster {
     /// rows.
     #[track_caller]
     fn run_once(&self, id: usize, sql: &str) -> (Client, Vec<String>) {
-        match self.run_with_retry(id, sql, |error| is_between_terms(error) || error.sqlstate() == Some("08006")) {
-            (client, Ok(reply)) => (client, lines(&reply)),
-            (client, Err(error)) => panic!("on node {id}, {sql}: {error} {}", client.advice()),
+        match self.run_with_retry(id, sql, |error| is_failover_error(error) || error.sqlstate() == Some("08006")) {
+            (client, Ok(reply)) => (client, format_rows(&reply)),
+            (client, Err(error)) => panic!("on node {id}, {sql}: {error} {}", client.detail_and_hint()),
         }
     }
 
@@ -138,7 +138,7 @@ impl SharedCluster {
     /// Runs a statement that must fail and returns its SQLSTATE.
     #[track_caller]
     fn error_sqlstate(&self, id: usize, sql: &str) -> String {
-        match self.run_with_retry(id, sql, is_between_terms).1 {
+        match self.run_with_retry(id, sql, is_failover_error).1 {
             Err(Error::Sql { sqlstate, .. }) => sqlstate,
             other => panic!("on node {id}, {sql}: {other:?}"),
         }
@@ -146,7 +146,7 @@ impl SharedCluster {
 
     /// Runs the writes on their nodes in order, and commits them only afterwards, so that they are concurrent.
     #[track_caller]
-    fn race(&self, writes: [(usize, &str); 2]) {
+    fn write_concurrently(&self, writes: [(usize, &str); 2]) {
         for mut client in writes.map(|(id, sql)| self.run_once(id, &format!("BEGIN; {sql}")).0) {
             run(&mut client, "COMMIT");
         }
@@ -190,7 +190,7 @@ impl SharedCluster {
         }
     }
 
-    fn cut_off(&self, id: usize) {
+    fn isolate_node(&self, id: usize) {
         // A node can enter minority mode only while it holds the shared catalog lock, which it reacquires shortly after
         // each catalog change. No view shows when that has happened, so wait for a fixed time.
         std::thread::sleep(Duration::from_secs(1));
@@ -204,7 +204,7 @@ impl SharedCluster {
         poll_until_eq("waiting for minority mode", None, || {
             let result = self.connect(id).and_then(|mut client| {
                 let outcome = client.query(&format!("SELECT * FROM only_at_{other}"));
-                if outcome.is_err() && MINORITY_REASONS.iter().any(|words| client.advice().contains(words)) {
+                if outcome.is_err() && MINORITY_REASONS.iter().any(|words| client.detail_and_hint().contains(words)) {
                     Ok(None)
                 } else {
                     outcome.map(Some)
@@ -212,12 +212,12 @@ impl SharedCluster {
             });
             result.transpose().map(|result| format!("{result:?}"))
         });
-        self.await_absence(id);
+        self.await_node_marked_down(id);
     }
 
     /// Waits until the other nodes have marked node `id` as down and can write without it.
     #[track_caller]
-    fn await_absence(&self, id: usize) {
+    fn await_node_marked_down(&self, id: usize) {
         for other in NODES.into_iter().filter(|other| *other != id) {
             self.await_rows(&[other], "SELECT node FROM atoll.nodes WHERE state <> 'alive'", &[id.to_string()]);
             self.await_rows(&[other], &format!("DELETE FROM only_at_{other}"), &NO_ROWS);
@@ -226,7 +226,7 @@ impl SharedCluster {
 
     /// Waits until every node can reach every other node.
     #[track_caller]
-    fn await_all(&self) {
+    fn await_full_connectivity(&self) {
         for id in NODES {
             self.await_rows(&NODES, &format!("SELECT * FROM only_at_{id}"), &NO_ROWS);
         }

@@ -1,10 +1,10 @@
 //! Tests for newly created replicas, and for a replica that has lost its own writes.
 
-use super::workers::Adder;
-use super::{NODES, SharedCluster, is_between_terms};
+use super::workers::Incrementer;
+use super::{NODES, SharedCluster, is_failover_error};
 use crate::leaderless::{NO_ROWS, THREE_REPLICAS, tombstones_sql};
 use atoll_e2e::cluster::Cluster;
-use atoll_e2e::workload::{Load, Worker};
+use atoll_e2e::workload::{Worker, Workload};
 use std::io;
 use std::process::Command;
 
@@ -16,13 +16,13 @@ fn moves_replica_during_writes() {
     cluster.run(1, "CREATE INDEX ON sums (note)");
     cluster.run(2, "INSERT INTO sums SELECT g, 0, 'note ' || g FROM generate_series(0, 2999) g");
     cluster.run(2, "DELETE FROM sums WHERE id >= 2000");
-    let once = "SET atoll.request_id = 'once'; UPDATE sums SET n = n + 1 WHERE id = 1000";
-    cluster.run(2, once);
+    let request_sql = "SET atoll.request_id = 'once'; UPDATE sums SET n = n + 1 WHERE id = 1000";
+    cluster.run(2, request_sql);
     cluster.await_convergence("sums");
 
-    let mut adders = NODES.map(Adder::new);
+    let mut adders = NODES.map(Incrementer::new);
     let workers = adders.iter_mut().map(|adder| adder as &mut dyn Worker).collect();
-    let mut violations = Load::run_during(workers, &|at| cluster.connect(NODES[at]), |load| {
+    let mut violations = Workload::run_during(workers, &|node_index| cluster.connect(NODES[node_index]), |workload| {
         // The second move returns a replica to a site that had one before and has already contributed to the counters.
         for (from, to) in [("node2", "node3"), ("main", "node2")] {
             let sql = format!("MOVE FRAGMENT sums FROM {from} TO {to}");
@@ -31,17 +31,17 @@ fn moves_replica_during_writes() {
                 .run_with_retry(1, &sql, |error| error.sqlstate() == Some("55000"))
                 .1
                 .expect("MOVE FRAGMENT should succeed");
-            load.wait_for_progress();
+            workload.wait_for_progress();
         }
     });
     cluster.await_convergence("sums");
-    violations.extend(Adder::audit(&cluster, &adders));
+    violations.extend(Incrementer::audit(&cluster, &adders));
     assert_eq!(violations, NO_ROWS);
     let replicas_sql = "SELECT site, role FROM atoll.leaderless_copies ORDER BY 1";
     cluster.await_rows(&[1], replicas_sql, &["node2,natural", "node3,natural"]);
     cluster.assert_converges_to("sums", "SELECT count(*) FROM sums", &["2000"]);
     cluster.assert_converges_to("sums", "SELECT id, n FROM sums WHERE note = 'note 1000'", &["1000,1"]);
-    assert_eq!(cluster.error_sqlstate(3, once), "23505");
+    assert_eq!(cluster.error_sqlstate(3, request_sql), "23505");
     // Purging tombstones does not wait for removed replicas.
     cluster.run(3, "DELETE FROM sums WHERE id >= 1000");
     cluster.await_convergence("sums");
@@ -59,16 +59,16 @@ fn splits_and_merges_fragments_during_writes() {
     cluster.run(3, "UPDATE sums SET n = n + 5 WHERE id >= 1000; DELETE FROM sums WHERE id >= 1500");
     cluster.await_convergence("sums");
 
-    let mut adders = NODES.map(Adder::new);
+    let mut adders = NODES.map(Incrementer::new);
     let workers = adders.iter_mut().map(|adder| adder as &mut dyn Worker).collect();
-    let mut violations = Load::run_during(workers, &|at| cluster.connect(NODES[at]), |load| {
+    let mut violations = Workload::run_during(workers, &|node_index| cluster.connect(NODES[node_index]), |workload| {
         for sql in ["SPLIT FRAGMENT sums_0", "SPLIT FRAGMENT sums_1", "MERGE FRAGMENTS sums_0, sums_2"] {
             cluster.run(2, sql);
-            load.wait_for_progress();
+            workload.wait_for_progress();
         }
     });
     cluster.await_convergence("sums");
-    violations.extend(Adder::audit(&cluster, &adders));
+    violations.extend(Incrementer::audit(&cluster, &adders));
     assert_eq!(violations, NO_ROWS);
     cluster.await_rows(&[1], "SELECT count(*) FROM atoll.fragments WHERE table_name = 'sums'", &["3"]);
     // Earlier increments still count after repartitioning, and a delete resets them.
@@ -104,7 +104,7 @@ fn removing_node_right_after_crash_does_not_hang() {
     cluster.await_convergence("t");
     cluster.kill(3);
     // The statement succeeds only if the node has already been detected as down.
-    if let Err(error) = cluster.run_with_retry(1, "REMOVE NODE 3", is_between_terms).1 {
+    if let Err(error) = cluster.run_with_retry(1, "REMOVE NODE 3", is_failover_error).1 {
         assert_eq!(error.sqlstate(), Some("55000"), "{error}");
         cluster.await_rows(&[1], "SELECT node FROM atoll.nodes WHERE state = 'down'", &["3"]);
         cluster.run(1, "REMOVE NODE 3");
@@ -115,7 +115,7 @@ fn removing_node_right_after_crash_does_not_hang() {
 
 #[test]
 fn node_recovers_from_old_backup() -> io::Result<()> {
-    const ALL: &str = "SELECT * FROM t ORDER BY id";
+    const SELECT_ALL_SQL: &str = "SELECT * FROM t ORDER BY id";
     let cluster = SharedCluster::new(Cluster::start(NODES.len()));
     let data = cluster.cluster().node(3).data();
     let backup = data.with_file_name("backup");
@@ -129,7 +129,7 @@ fn node_recovers_from_old_backup() -> io::Result<()> {
 
     cluster.run(3, "UPDATE t SET n = n + 10 WHERE id = 1; DELETE FROM t WHERE id = 2; INSERT INTO t VALUES (4, 10)");
     cluster.run(1, "DELETE FROM t WHERE id = 3");
-    cluster.assert_converges_to("t", ALL, &["1,11", "4,10"]);
+    cluster.assert_converges_to("t", SELECT_ALL_SQL, &["1,11", "4,10"]);
     // No tombstone remains to show the restored replica that its rows were deleted.
     cluster.await_rows(&[1], &tombstones_sql("t"), &NO_ROWS);
     cluster.kill(3);
@@ -144,12 +144,12 @@ fn node_recovers_from_old_backup() -> io::Result<()> {
     // `atoll.lost_updates`.
     cluster.await_rows(&NODES, "SELECT id FROM t WHERE id < 5 ORDER BY id", &["1", "4"]);
     cluster.await_convergence("t");
-    let lost = cluster.run(1, "SELECT key ->> 'id', site FROM atoll.lost_updates ORDER BY 1");
-    if lost.is_empty() {
-        cluster.assert_converges_to("t", ALL, &["1,111", "4,10", "5,100"]);
+    let lost_updates = cluster.run(1, "SELECT key ->> 'id', site FROM atoll.lost_updates ORDER BY 1");
+    if lost_updates.is_empty() {
+        cluster.assert_converges_to("t", SELECT_ALL_SQL, &["1,111", "4,10", "5,100"]);
     } else {
-        assert_eq!(lost, ["1,node3", "5,node3"]);
-        cluster.assert_converges_to("t", ALL, &["1,11", "4,10"]);
+        assert_eq!(lost_updates, ["1,node3", "5,node3"]);
+        cluster.assert_converges_to("t", SELECT_ALL_SQL, &["1,11", "4,10"]);
     }
     cluster.run(3, "UPDATE t SET n = n + 1 WHERE id = 4");
     cluster.assert_converges_to("t", "SELECT n FROM t WHERE id = 4", &["11"]);

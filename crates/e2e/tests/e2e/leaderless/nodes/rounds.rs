@@ -4,12 +4,12 @@
 //! `ATOLL_LEADERLESS_ROUNDS` sets the number of rounds. By default each fault occurs once. `ATOLL_LEADERLESS_SEED`
 //! reproduces the random choices, but not the timing.
 
-use super::workers::{Adder, HOT_ROWS, HandoffClient, HandoffLedger, Overwriter, QuorumChecker, SiblingWriter};
+use super::workers::{HOT_ROWS, HandoffClient, HandoffLedger, Incrementer, Overwriter, QuorumChecker, SiblingWriter};
 use super::{NODES, SharedCluster, env_value};
 use crate::leaderless::{NO_ROWS, THREE_REPLICAS, tombstones_sql};
 use atoll_e2e::network::Network;
 use atoll_e2e::rng::Rng;
-use atoll_e2e::workload::{Load, Worker};
+use atoll_e2e::workload::{Worker, Workload};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -25,10 +25,12 @@ enum Fault {
 const FAULTS: [Fault; 4] = [Fault::IsolateOne, Fault::IsolateAll, Fault::Kill, Fault::Pause];
 const TABLES: [&str; 5] = ["sums", "registers", "drafts", "marks", "letters"];
 
-fn set_up(cluster: &SharedCluster, rng: &mut Rng) {
-    let mut create = |table: &str, columns: &str, more: &str| {
-        let options =
-            format!("{THREE_REPLICAS}, replicas = 3, topology = '{}', {more}", rng.pick(&["mesh", "ring", "star"]));
+fn create_tables(cluster: &SharedCluster, rng: &mut Rng) {
+    let mut create = |table: &str, columns: &str, extra_options: &str| {
+        let options = format!(
+            "{THREE_REPLICAS}, replicas = 3, topology = '{}', {extra_options}",
+            rng.pick(&["mesh", "ring", "star"])
+        );
         println!("{table}: {options}");
         cluster.run(
             1,
@@ -80,8 +82,8 @@ fn run_round(cluster: &SharedCluster, fault: Fault, is_brief: bool, rng: &mut Rn
     }
 }
 
-fn as_workers<T: Worker>(all: &mut [T]) -> impl Iterator<Item = &mut dyn Worker> {
-    all.iter_mut().map(|worker| worker as &mut dyn Worker)
+fn as_workers<T: Worker>(workers: &mut [T]) -> impl Iterator<Item = &mut dyn Worker> {
+    workers.iter_mut().map(|worker| worker as &mut dyn Worker)
 }
 
 #[test]
@@ -90,47 +92,56 @@ fn no_write_is_silently_lost() {
     let seed = env_value("ATOLL_LEADERLESS_SEED").unwrap_or_else(Rng::fresh_seed);
     let (count, mut rng) = (env_value("ATOLL_LEADERLESS_ROUNDS").unwrap_or(FAULTS.len()), Rng::new(seed));
     println!("ATOLL_LEADERLESS_SEED={seed}");
-    set_up(&cluster, &mut rng);
+    create_tables(&cluster, &mut rng);
 
-    let (marks, ledger) = (Default::default(), Mutex::new(HandoffLedger::default()));
-    let mut adders = NODES.map(Adder::new);
+    let (acknowledged_values, ledger) = (Default::default(), Mutex::new(HandoffLedger::default()));
+    let mut adders = NODES.map(Incrementer::new);
     let mut overwriters = NODES.map(|_| Overwriter::new(Rng::new(rng.bits())));
     let mut sibling_writers = NODES.map(|_| SiblingWriter::default());
-    let mut quorum_checkers = NODES.map(|id| QuorumChecker::new(id, &marks));
+    let mut quorum_checkers = NODES.map(|id| QuorumChecker::new(id, &acknowledged_values));
     let mut handoff_clients = NODES.map(|_| HandoffClient(&ledger));
     let workers = (as_workers(&mut adders).chain(as_workers(&mut overwriters)).chain(as_workers(&mut sibling_writers)))
         .chain(as_workers(&mut quorum_checkers))
         .chain(as_workers(&mut handoff_clients));
-    let mut violations = Load::run_during(workers.collect(), &|at| cluster.connect(NODES[at % NODES.len()]), |load| {
-        let mut remaining_faults = vec![];
-        for n in 0..count {
-            if remaining_faults.is_empty() {
-                remaining_faults = FAULTS.to_vec();
+    let mut violations = Workload::run_during(
+        workers.collect(),
+        &|worker_index| cluster.connect(NODES[worker_index % NODES.len()]),
+        |workload| {
+            let mut remaining_faults = vec![];
+            for n in 0..count {
+                if remaining_faults.is_empty() {
+                    remaining_faults = FAULTS.to_vec();
+                }
+                let fault = remaining_faults.swap_remove(rng.below(remaining_faults.len()));
+                run_round(&cluster, fault, n >= FAULTS.len() && rng.chance(40), &mut rng);
+                let healed_at = Instant::now();
+                workload.wait_for_progress();
+                println!("  all clients resumed after {:.1?}", healed_at.elapsed());
             }
-            let fault = remaining_faults.swap_remove(rng.below(remaining_faults.len()));
-            run_round(&cluster, fault, n >= FAULTS.len() && rng.chance(40), &mut rng);
-            let healed = Instant::now();
-            load.wait_for_progress();
-            println!("  all clients resumed after {:.1?}", healed.elapsed());
-        }
-    });
+        },
+    );
 
-    cluster.await_all();
+    cluster.await_full_connectivity();
     for table in TABLES {
         cluster.await_convergence(table);
-        let all = format!("SELECT * FROM {table} ORDER BY id");
-        cluster.assert_converges_to(table, &all, &cluster.run(1, &all));
+        let select_sql = format!("SELECT * FROM {table} ORDER BY id");
+        cluster.assert_converges_to(table, &select_sql, &cluster.run(1, &select_sql));
         cluster.await_rows(&[1], &tombstones_sql(table), &NO_ROWS);
     }
-    let clocks = "SELECT fragment FROM atoll.leaderless_copies GROUP BY 1 HAVING count(DISTINCT clock::text) > 1";
-    cluster.await_rows(&[1], clocks, &NO_ROWS);
+    let diverging_clocks_sql =
+        "SELECT fragment FROM atoll.leaderless_copies GROUP BY 1 HAVING count(DISTINCT clock::text) > 1";
+    cluster.await_rows(&[1], diverging_clocks_sql, &NO_ROWS);
     for kind in 0..100 {
         let [indexed, scanned] =
             ["kind", "kind + 0"].map(|expression| format!("SELECT count(*) FROM letters WHERE {expression} = {kind}"));
-        let differs = format!("SELECT 1 WHERE ({indexed}) <> ({scanned})");
-        assert_eq!(cluster.run(NODES[kind % NODES.len()], &differs), NO_ROWS, "index and scan differ for kind {kind}");
+        let mismatch_sql = format!("SELECT 1 WHERE ({indexed}) <> ({scanned})");
+        assert_eq!(
+            cluster.run(NODES[kind % NODES.len()], &mismatch_sql),
+            NO_ROWS,
+            "index and scan differ for kind {kind}"
+        );
     }
-    violations.extend(Adder::audit(&cluster, &adders));
+    violations.extend(Incrementer::audit(&cluster, &adders));
     violations.extend(Overwriter::audit(&cluster, &overwriters));
     violations.extend(SiblingWriter::audit(&sibling_writers));
     violations.extend(quorum_checkers.into_iter().flat_map(|checker| checker.stale_reads));

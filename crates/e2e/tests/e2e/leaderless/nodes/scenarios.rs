@@ -27,7 +27,7 @@ impl PhaseSync {
 
 /// Runs the scenarios concurrently. Each action in `phases` runs once all scenarios are waiting for its phase.
 pub fn run_scenarios(cluster: &SharedCluster, scenarios: &[Scenario], phases: &[(&'static str, &dyn Fn())]) {
-    let (name_filter, began) = (env_value::<String>("ATOLL_LEADERLESS").unwrap_or_default(), Instant::now());
+    let (name_filter, started) = (env_value::<String>("ATOLL_LEADERLESS").unwrap_or_default(), Instant::now());
     let failed: Vec<&str> = std::thread::scope(|scope| {
         let (mut threads, mut channels) = (vec![], vec![]);
         for &(name, scenario) in scenarios.iter().filter(|(name, _)| name.contains(&name_filter)) {
@@ -40,11 +40,11 @@ pub fn run_scenarios(cluster: &SharedCluster, scenarios: &[Scenario], phases: &[
                 channels.push((ready_rx, phase_tx));
             }
         }
-        for (at, (name, phase)) in phases.iter().enumerate() {
-            channels.retain(|(ready_rx, _)| at == 0 || ready_rx.recv().is_ok());
-            println!("{:.1?}: all scenarios are waiting for phase: {name}", began.elapsed());
+        for (phase_index, (name, phase)) in phases.iter().enumerate() {
+            channels.retain(|(ready_rx, _)| phase_index == 0 || ready_rx.recv().is_ok());
+            println!("{:.1?}: all scenarios are waiting for phase: {name}", started.elapsed());
             phase();
-            println!("{:.1?}: {name}", began.elapsed());
+            println!("{:.1?}: {name}", started.elapsed());
             channels.retain(|(_, phase_tx)| phase_tx.send(*name).is_ok());
         }
         drop(channels);

@@ -3,7 +3,7 @@
 //! Each kind of client has its own table. Its audit runs after all replicas have caught up and returns one line per
 //! violation.
 
-use super::{NODES, SharedCluster, lines};
+use super::{NODES, SharedCluster, format_rows};
 use atoll_e2e::rng::Rng;
 use atoll_e2e::wire::{Client, Error};
 use atoll_e2e::workload::{Worker, is_outcome_unknown};
@@ -27,37 +27,37 @@ fn next_unique() -> u64 {
 /// A client that increments the first rows of the table `sums (id, n counter)`. Each counter must include all
 /// acknowledged increments, and may also include those with an unknown outcome.
 #[derive(Default)]
-pub struct Adder {
-    turn: usize,
+pub struct Incrementer {
+    next_row: usize,
     acknowledged: [u64; HOT_ROWS],
-    unknown: [u64; HOT_ROWS],
+    outcome_unknown: [u64; HOT_ROWS],
 }
 
-impl Adder {
-    pub fn new(turn: usize) -> Self {
-        Adder { turn, ..Adder::default() }
+impl Incrementer {
+    pub fn new(first_row: usize) -> Self {
+        Incrementer { next_row: first_row, ..Incrementer::default() }
     }
 
-    pub fn audit(cluster: &SharedCluster, all: &[Adder]) -> Vec<String> {
+    pub fn audit(cluster: &SharedCluster, clients: &[Incrementer]) -> Vec<String> {
         let sums = query_numbers(cluster, &format!("SELECT n FROM sums WHERE id < {HOT_ROWS} ORDER BY id"));
         assert_eq!(sums.len(), HOT_ROWS);
         let check = |(id, sum): (usize, u64)| {
-            let min: u64 = all.iter().map(|adder| adder.acknowledged[id]).sum();
-            let max = min + all.iter().map(|adder| adder.unknown[id]).sum::<u64>();
+            let min: u64 = clients.iter().map(|adder| adder.acknowledged[id]).sum();
+            let max = min + clients.iter().map(|adder| adder.outcome_unknown[id]).sum::<u64>();
             (!(min..=max).contains(&sum)).then(|| format!("counter {id} is {sum}, expected {min} to {max}"))
         };
         sums.into_iter().enumerate().filter_map(check).collect()
     }
 }
 
-impl Worker for Adder {
-    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
-        self.turn += 1;
-        let id = self.turn % HOT_ROWS;
+impl Worker for Incrementer {
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
+        self.next_row += 1;
+        let id = self.next_row % HOT_ROWS;
         let outcome = client.query(&format!("UPDATE sums SET n = n + 1 WHERE id = {id}"));
         match &outcome {
             Ok(_) => self.acknowledged[id] += 1,
-            Err(error) => self.unknown[id] += u64::from(is_outcome_unknown(error)),
+            Err(error) => self.outcome_unknown[id] += u64::from(is_outcome_unknown(error)),
         }
         outcome.map(drop)
     }
@@ -78,8 +78,8 @@ impl Overwriter {
         Overwriter { rng, acknowledged: vec![], replaced: BTreeMap::new() }
     }
 
-    pub fn audit(cluster: &SharedCluster, all: &[Overwriter]) -> Vec<String> {
-        let replaced: BTreeMap<u64, u64> = all.iter().flat_map(|writer| writer.replaced.clone()).collect();
+    pub fn audit(cluster: &SharedCluster, clients: &[Overwriter]) -> Vec<String> {
+        let replaced: BTreeMap<u64, u64> = clients.iter().flat_map(|writer| writer.replaced.clone()).collect();
         let visible = query_numbers(cluster, "SELECT value FROM registers");
         let lost =
             query_numbers(cluster, "SELECT lost ->> 'value' FROM atoll.lost_updates WHERE table_name = 'registers'");
@@ -94,29 +94,29 @@ impl Overwriter {
             }
         }
         accounted_for.extend(replaced.values());
-        let vanished =
-            all.iter().flat_map(|writer| &writer.acknowledged).filter(|value| !accounted_for.contains(value));
-        violations.extend(vanished.map(|value| format!("{value} was acknowledged but silently lost")));
-        let overwritten = visible.iter().filter(|value| all.iter().any(|writer| writer.has_overwritten(**value)));
+        let silently_lost =
+            clients.iter().flat_map(|writer| &writer.acknowledged).filter(|value| !accounted_for.contains(value));
+        violations.extend(silently_lost.map(|value| format!("{value} was acknowledged but silently lost")));
+        let overwritten = visible.iter().filter(|value| clients.iter().any(|writer| writer.has_overwritten(**value)));
         violations
             .extend(overwritten.map(|value| format!("{value} is visible although an acknowledged write overwrote it")));
         violations
     }
 
     fn has_overwritten(&self, value: u64) -> bool {
-        self.acknowledged.iter().any(|own| self.replaced[own] == value)
+        self.acknowledged.iter().any(|written_value| self.replaced[written_value] == value)
     }
 }
 
 impl Worker for Overwriter {
-    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
         let (id, value) = (self.rng.below(HOT_ROWS), next_unique());
         let update = format!("UPDATE registers SET previous = value, value = {value} WHERE id = {id}");
-        let seen = client.query(&format!("BEGIN; {update} RETURNING previous"))?;
-        let seen = seen.scalar().and_then(|text| text.parse().ok()).expect("row should exist");
+        let previous = client.query(&format!("BEGIN; {update} RETURNING previous"))?;
+        let previous = previous.scalar().and_then(|text| text.parse().ok()).expect("row should exist");
         let outcome = client.query("COMMIT");
         if outcome.as_ref().err().is_none_or(is_outcome_unknown) {
-            self.replaced.insert(value, seen);
+            self.replaced.insert(value, previous);
         }
         outcome.map(|_| self.acknowledged.push(value))
     }
@@ -130,14 +130,14 @@ pub struct SiblingWriter {
 }
 
 impl SiblingWriter {
-    pub fn audit(all: &[SiblingWriter]) -> Option<String> {
-        let max = all.iter().map(|writer| writer.max_siblings).max()?;
+    pub fn audit(clients: &[SiblingWriter]) -> Option<String> {
+        let max = clients.iter().map(|writer| writer.max_siblings).max()?;
         (max >= NODES.len()).then(|| format!("a row had {max} siblings"))
     }
 }
 
 impl Worker for SiblingWriter {
-    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
         let siblings = client.query("SELECT coalesce(jsonb_array_length(atoll_siblings), 0) FROM drafts")?;
         let siblings = siblings.scalar().and_then(|text| text.parse().ok()).expect("row should exist");
         self.max_siblings = self.max_siblings.max(siblings);
@@ -160,17 +160,17 @@ impl<'a> QuorumChecker<'a> {
 }
 
 impl Worker for QuorumChecker<'_> {
-    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
-        let min = self.acknowledged.each_ref().map(|mark| mark.load(Ordering::SeqCst));
-        let read = lines(&client.query("SELECT n FROM marks ORDER BY id")?);
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
+        let min = self.acknowledged.each_ref().map(|value| value.load(Ordering::SeqCst));
+        let read = format_rows(&client.query("SELECT n FROM marks ORDER BY id")?);
         let is_fresh = |(read, min): (&String, u64)| read.parse().is_ok_and(|read: u64| read >= min);
         if read.len() != min.len() || !read.iter().zip(min).all(is_fresh) {
             self.stale_reads
                 .push(format!("node {} read stale values {read:?} after {min:?} were acknowledged", self.node));
         }
-        let mark = next_unique();
-        client.query(&format!("UPDATE marks SET n = {mark} WHERE id = {}", self.node))?;
-        self.acknowledged[self.node - 1].store(mark, Ordering::SeqCst);
+        let value = next_unique();
+        client.query(&format!("UPDATE marks SET n = {value} WHERE id = {}", self.node))?;
+        self.acknowledged[self.node - 1].store(value, Ordering::SeqCst);
         Ok(())
     }
 }
@@ -183,19 +183,19 @@ pub struct HandoffLedger {
     /// Rows awaiting deletion, each with the clock of the session that inserted it.
     pending: VecDeque<(u64, String)>,
     present: BTreeSet<u64>,
-    unknown: BTreeSet<u64>,
-    missed: Vec<String>,
+    outcome_unknown: BTreeSet<u64>,
+    violations: Vec<String>,
 }
 
 impl HandoffLedger {
     pub fn audit(&self, cluster: &SharedCluster) -> Vec<String> {
-        let found: BTreeSet<u64> = query_numbers(cluster, "SELECT id FROM letters").into_iter().collect();
-        let differing = found.symmetric_difference(&self.present).filter(|id| !self.unknown.contains(id));
+        let actual: BTreeSet<u64> = query_numbers(cluster, "SELECT id FROM letters").into_iter().collect();
+        let differing = actual.symmetric_difference(&self.present).filter(|id| !self.outcome_unknown.contains(id));
         let describe =
-            |id: &u64| if found.contains(id) { "present although it was deleted or rejected" } else { "lost" };
+            |id: &u64| if actual.contains(id) { "present although it was deleted or rejected" } else { "lost" };
         differing
             .map(|id| format!("row {id} of table \"letters\" is {}", describe(id)))
-            .chain(self.missed.clone())
+            .chain(self.violations.clone())
             .collect()
     }
 }
@@ -211,20 +211,20 @@ impl HandoffClient<'_> {
     fn write(&self, client: &mut Client, id: u64, sql: &str) -> Result<String, Error> {
         let outcome = client.query(sql).map(|reply| reply.tag);
         if outcome.as_ref().is_err_and(is_outcome_unknown) {
-            self.ledger().unknown.insert(id);
+            self.ledger().outcome_unknown.insert(id);
         }
         outcome
     }
 }
 
 impl Worker for HandoffClient<'_> {
-    fn step(&mut self, client: &mut Client) -> Result<(), Error> {
+    fn run_transaction(&mut self, client: &mut Client) -> Result<(), Error> {
         // A clock from the other side of a partition would make all later statements of this session fail.
         client.query("RESET atoll.session_clock")?;
         let id = next_unique();
         self.write(client, id, &format!("INSERT INTO letters VALUES ({id}, {})", id % 100))?;
         self.ledger().present.insert(id);
-        let clock = lines(&client.query("SHOW atoll.session_clock")?).concat();
+        let clock = format_rows(&client.query("SHOW atoll.session_clock")?).concat();
         let mut ledger = self.ledger();
         ledger.pending.push_back((id, clock));
         // Leave one entry in the queue, so that a client usually deletes a row inserted on another node.
@@ -237,7 +237,7 @@ impl Worker for HandoffClient<'_> {
             self.ledger().present.remove(&id);
         } else {
             self.ledger()
-                .missed
+                .violations
                 .push(format!("row {id} of table \"letters\" was not found with the session clock {clock:?}"));
         }
         Ok(())

@@ -35,7 +35,7 @@ impl Script {
         for name in ["ann", "bob", "cem", "staff"] {
             s.ok(role(name));
         }
-        s.create(at(table("t", "id integer key, n integer serial"), &["bj"]));
+        s.create(on_sites(table("t", "id integer key, n integer serial"), &["bj"]));
         s.ok(set_owner_command("t", "ann"));
         s
     }
@@ -116,8 +116,8 @@ fn revoke_cascades_to_dependent_grants() {
     assert_eq!(s.catalog.grantor_for("cem", id, Privileges::TABLE).1, Privileges::NONE);
     assert_eq!(s.catalog.grantor_for("atoll", id, Privileges::SELECT).0, "ann", "a superuser grants as the owner");
     s.ok(CatalogCommand::Grant(grant("t", Privileges::SELECT, "bob", Some("cem"), true)));
-    let back = CatalogCommand::Grant(grant("t", Privileges::SELECT, "cem", Some("bob"), true));
-    assert_eq!(s.error_of(back), "0LP01 grant options cannot be granted back to your own grantor");
+    let circular = CatalogCommand::Grant(grant("t", Privileges::SELECT, "cem", Some("bob"), true));
+    assert_eq!(s.error_of(circular), "0LP01 grant options cannot be granted back to your own grantor");
     let public = CatalogCommand::Grant(grant("t", Privileges::SELECT, "ann", None, true));
     assert_eq!(s.error_of(public), "0LP01 grant options can only be granted to roles");
     let from_bob = || grant("t", Privileges::SELECT, "ann", Some("bob"), false);
@@ -143,10 +143,10 @@ fn referenced_roles_cannot_be_dropped() {
     s.ok(member("staff", "bob"));
     s.ok(drop("bob"));
     assert!(s.catalog.access.members.is_empty());
-    let all_of = |role: &str| CatalogCommand::RevokeAll { role: role.into() };
-    assert_eq!(s.error_of(all_of("ann")), "0A000 DROP OWNED of a role that owns relations is not supported");
+    let revoke_all = |role: &str| CatalogCommand::RevokeAll { role: role.into() };
+    assert_eq!(s.error_of(revoke_all("ann")), "0A000 DROP OWNED of a role that owns relations is not supported");
     assert_eq!(
-        s.error_of(all_of(BOOTSTRAP_ROLE)),
+        s.error_of(revoke_all(BOOTSTRAP_ROLE)),
         "2BP01 cannot drop objects owned by role atoll because they are required by the database system"
     );
     s.ok(CatalogCommand::ReassignOwned { from: "ann".into(), to: "atoll".into() });
@@ -161,8 +161,8 @@ fn privileges_follow_their_objects() {
     s.ok(grant_command("t_n_seq", Privileges::USAGE, "ann", Some("bob")));
     s.ok(CatalogCommand::Truncate { tables: vec!["t".into()], restart_identity: true });
     assert_eq!(s.acl_letters("bob", "t_n_seq"), "U", "the grant must survive the change of sequence ID");
-    s.create(at(table("u", "id integer key"), &["bj"]));
-    s.ok(CatalogCommand::TakeAccess { relation: "u".into(), from: "t".into() });
+    s.create(on_sites(table("u", "id integer key"), &["bj"]));
+    s.ok(CatalogCommand::CopyAccess { relation: "u".into(), from: "t".into() });
     assert_eq!(s.catalog.owner_of(s.table("u").id), "ann");
     s.ok(CatalogCommand::DropTable { name: "t".into(), cascade: false });
     s.ok(CatalogCommand::DropTable { name: "u".into(), cascade: false });
@@ -172,7 +172,7 @@ fn privileges_follow_their_objects() {
 #[test]
 fn reads_catalog_without_owners() {
     let mut s = Script::new();
-    s.create(at(table("t", "id integer key"), &["bj"]));
+    s.create(on_sites(table("t", "id integer key"), &["bj"]));
     let mut stored = serde_json::to_value(&s.catalog).expect("the catalog should serialize");
     let object = stored.as_object_mut().expect("the catalog should be a JSON object");
     assert!(!object.contains_key("access"), "default access control must not be serialized");
@@ -184,6 +184,7 @@ fn reads_catalog_without_owners() {
     assert!(read.is_superuser("atoll") && read.roles["atoll"].inherit);
     s.ok(role("ann"));
     s.ok(set_owner_command("t", "ann"));
-    let again: Catalog = serde_json::from_value(serde_json::to_value(&s.catalog).expect("written")).expect("read");
-    assert_eq!(again, s.catalog);
+    let round_tripped: Catalog =
+        serde_json::from_value(serde_json::to_value(&s.catalog).expect("written")).expect("read");
+    assert_eq!(round_tripped, s.catalog);
 }

@@ -17,8 +17,8 @@ fn three_nodes() -> Script {
     cluster(&["a1", "b1", "c2", "d3", "e2"])
 }
 
-fn whole(name: &str, replication: Replication) -> NewTable {
-    NewTable { replication, ..with(table(name, "id integer key"), NewFragmentation::Copies) }
+fn unfragmented(name: &str, replication: Replication) -> NewTable {
+    NewTable { replication, ..with_fragmentation(table(name, "id integer key"), NewFragmentation::Replicated) }
 }
 
 fn hashed(name: &str, replicas: u32) -> NewTable {
@@ -34,11 +34,14 @@ fn replicas_are_on_different_nodes() {
     let mut script = three_nodes();
     script.create(hashed("h", 2));
     assert_eq!(script.fragments("h"), ["h_0 [0/2] @ a1 c2", "h_1 [1/2] @ c2 d3"]);
-    script.create(whole("w", Replication::All));
+    script.create(unfragmented("w", Replication::All));
     assert_eq!(script.fragments("w"), ["w [all] @ a1 c2 d3"]);
-    script.create(whole("l", leaderless(2)));
+    script.create(unfragmented("l", leaderless(2)));
     assert_eq!(script.fragments("l"), ["l [all] @ a1 c2 d3"]);
-    script.create(NewTable { replicas: 2, ..with(table("p", "id integer key"), NewFragmentation::List("id".into())) });
+    script.create(NewTable {
+        replicas: 2,
+        ..with_fragmentation(table("p", "id integer key"), NewFragmentation::List("id".into()))
+    });
     script.ok(fragment("p", "rest", FragmentBounds::Default, &[]));
     assert_eq!(script.fragments("p"), ["rest [default] @ a1 c2"]);
 }
@@ -50,14 +53,15 @@ fn all_sites_are_used_without_replicas_or_with_too_few_nodes() {
     assert_eq!(script.fragments("one"), ["one_0 [0/2] @ a1", "one_1 [1/2] @ b1"]);
     script.create(hashed("four", 4));
     assert_eq!(script.fragments("four")[0], "four_0 [0/2] @ a1 b1 c2 d3");
-    script.create(whole("l", leaderless(4)));
+    script.create(unfragmented("l", leaderless(4)));
     assert_eq!(script.fragments("l"), ["l [all] @ a1 b1 c2 d3 e2"]);
 }
 
 #[test]
 fn a_replica_group_has_one_member_per_node() -> Result<()> {
     let mut script = three_nodes();
-    for new in [whole("w", Replication::Quorum), NewTable { replication: Replication::Quorum, ..hashed("h", 3) }] {
+    for new in [unfragmented("w", Replication::Quorum), NewTable { replication: Replication::Quorum, ..hashed("h", 3) }]
+    {
         let mut command = CatalogCommand::CreateTable(Box::new(new));
         let groups = script.catalog.allocate_to_groups(&mut command)?;
         groups.into_iter().chain([command]).for_each(|command| script.ok(command));
@@ -65,7 +69,7 @@ fn a_replica_group_has_one_member_per_node() -> Result<()> {
     assert_eq!(script.fragments("w"), ["w [all] @ a1_c2_d3_group"]);
     assert_eq!(script.fragments("h"), ["h_0 [0/2] @ a1_c2_d3_group", "h_1 [1/2] @ a1_c2_d3_group"]);
 
-    let mut command = CatalogCommand::CreateTable(Box::new(whole("w", Replication::Quorum)));
+    let mut command = CatalogCommand::CreateTable(Box::new(unfragmented("w", Replication::Quorum)));
     let error = cluster(&["a1", "b1", "c2"]).catalog.allocate_to_groups(&mut command).expect_err("only two nodes");
     assert_eq!(error.message(), "replication = 'quorum' requires 3 sites for this table, but found 2");
     Ok(())

@@ -28,8 +28,8 @@ fn begin_move(table: &str, to: &str) -> CatalogCommand {
 }
 
 /// Builds an unfragmented table with a replica on each of `sites`.
-fn whole(name: &str, sites: &[&str]) -> NewTable {
-    at(with(table(name, "id integer key"), NewFragmentation::Copies), sites)
+fn unfragmented(name: &str, sites: &[&str]) -> NewTable {
+    on_sites(with_fragmentation(table(name, "id integer key"), NewFragmentation::Replicated), sites)
 }
 
 fn quorum(table: NewTable) -> NewTable {
@@ -38,7 +38,7 @@ fn quorum(table: NewTable) -> NewTable {
 
 /// Creates the embedded sites `main`, `bj`, `hk` and `sh`, the MySQL sites `m1` to `m4`, and a group `g` of `m1` to
 /// `m3`.
-fn databases() -> Script {
+fn script_with_mysql_group() -> Script {
     let mut script = Script::new();
     for name in ["m1", "m2", "m3", "m4"] {
         script.ok(site(name, SiteEngine::Mysql, &[("url", &format!("mysql://app@{name}/shop"))]));
@@ -74,14 +74,14 @@ impl Script {
 
 #[test]
 fn options_have_defaults_and_units() -> Result<()> {
-    let plain = GroupOptions::parse(&options(&[("members", r#"A, "B", c"#)]))?;
+    let defaults = GroupOptions::parse(&options(&[("members", r#"A, "B", c"#)]))?;
     let members = vec!["a".into(), "B".into(), "c".into()];
     let (failure_timeout, max_log) = (Duration::from_millis(600), 1 << 30);
     assert_eq!(
-        plain,
+        defaults,
         GroupOptions { members, quorum: Quorum::Majority, election: "seer".into(), failure_timeout, max_log }
     );
-    assert_eq!(GroupOptions::format_members(plain.members.iter().map(String::as_str)), r#"a, "B", c"#);
+    assert_eq!(GroupOptions::format_members(defaults.members.iter().map(String::as_str)), r#"a, "B", c"#);
 
     let five = ("members", "a, b, c, d, e");
     let all = [five, ("failures", "2"), ("election", "Bully"), ("patience", "2 s"), ("max_log", "16MB")];
@@ -118,7 +118,7 @@ fn rejects_invalid_group_options() {
 
 #[test]
 fn members_must_share_an_engine_and_be_on_different_nodes() {
-    let mut script = databases();
+    let mut script = script_with_mysql_group();
     assert!(script.error_of(group("h", "m1, m2, nowhere")).starts_with("42704"));
     assert_eq!(script.error_of(group("h", "m1, m2, bj")), "22023 members \"m1\" and \"bj\" use different engines");
     let nested = "22023 site \"g\" is a replica group and cannot be a member of another";
@@ -132,21 +132,24 @@ fn members_must_share_an_engine_and_be_on_different_nodes() {
 
 #[test]
 fn member_can_be_dropped_only_after_replacement() {
-    let mut script = databases();
-    let needed = "2BP01 cannot drop site \"m3\" because it is a member of replica group \"g\"";
-    assert_eq!(script.error_of(drop_site("m3")), needed);
+    let mut script = script_with_mysql_group();
+    let member_error = "2BP01 cannot drop site \"m3\" because it is a member of replica group \"g\"";
+    assert_eq!(script.error_of(drop_site("m3")), member_error);
     script.ok(set_members("g", "m1, m2, m4"));
     script.ok(drop_site("m3"));
-    script.create(whole("t", &["g"]));
+    script.create(unfragmented("t", &["g"]));
     assert!(script.error_of(drop_site("g")).starts_with("2BP01"));
 }
 
 #[test]
 fn no_site_stores_a_fragment_twice() {
-    let mut script = databases();
+    let mut script = script_with_mysql_group();
     script.ok(group("h", "m2, m3, m4"));
-    assert_eq!(script.create_error(whole("t", &["g", "m1"])), "22023 site \"m1\" would store fragment \"t\" twice");
-    script.create(whole("t", &["g"]));
+    assert_eq!(
+        script.create_error(unfragmented("t", &["g", "m1"])),
+        "22023 site \"m1\" would store fragment \"t\" twice"
+    );
+    script.create(unfragmented("t", &["g"]));
     for to in ["m2", "h"] {
         assert_eq!(script.error_of(begin_move("t", to)), "22023 site \"m2\" would store fragment \"t\" twice");
     }
@@ -156,9 +159,9 @@ fn no_site_stores_a_fragment_twice() {
 
 #[test]
 fn quorum_table_moves_only_between_groups() {
-    let mut script = databases();
+    let mut script = script_with_mysql_group();
     script.ok(group("h", "bj, hk, sh"));
-    assert_eq!(script.create_with_groups(quorum(whole("t", &["g"]))), 0);
+    assert_eq!(script.create_with_groups(quorum(unfragmented("t", &["g"]))), 0);
     let error = "22023 table \"t\" has replication = 'quorum', but site \"main\" is not a replica group";
     assert_eq!(script.error_of(begin_move("t", "main")), error);
     script.ok(begin_move("t", "h"));
@@ -166,9 +169,9 @@ fn quorum_table_moves_only_between_groups() {
 
 #[test]
 fn table_on_group_members_can_be_adopted_only_once() {
-    let mut script = databases();
+    let mut script = script_with_mysql_group();
     script.ok(group("h", "bj, hk, sh"));
-    let adopting = |name, site| NewTable { adopted: Some("shop.users".into()), ..whole(name, &[site]) };
+    let adopting = |name, site| NewTable { adopted: Some("shop.users".into()), ..unfragmented(name, &[site]) };
     assert!(script.create_error(adopting("users", "h")).starts_with("22023"));
     script.create(adopting("users", "g"));
     assert!(script.create_error(adopting("again", "m2")).starts_with("42P07"));
@@ -188,20 +191,20 @@ fn groups_are_created_round_robin_and_reused() {
             "a_3 [3/4] @ sh_main_bj_group"
         ]
     );
-    assert_eq!(script.create_with_groups(quorum(whole("b", &["sh", "hk", "bj"]))), 0);
+    assert_eq!(script.create_with_groups(quorum(unfragmented("b", &["sh", "hk", "bj"]))), 0);
     assert_eq!(script.fragments("b"), ["b [all] @ bj_hk_sh_group"]);
-    let bully = NewTable { group: options(&[("election", "bully")]), ..quorum(whole("c", &["bj", "hk", "sh"])) };
+    let bully = NewTable { group: options(&[("election", "bully")]), ..quorum(unfragmented("c", &["bj", "hk", "sh"])) };
     assert_eq!(script.create_with_groups(bully), 1);
     assert_eq!(script.fragments("c"), ["c [all] @ bj_hk_sh_group1"]);
     let derived = NewFragmentation::Derived { parent: "a".into(), column: "id".into() };
-    assert_eq!(script.create_with_groups(quorum(with(table("d", "id integer key"), derived))), 0);
+    assert_eq!(script.create_with_groups(quorum(with_fragmentation(table("d", "id integer key"), derived))), 0);
 }
 
 #[test]
 fn the_sites_of_a_declared_fragment_become_a_group() {
-    let mut script = databases();
-    script.create_with_groups(quorum(at(
-        with(table("t", "id integer key"), NewFragmentation::List("id".into())),
+    let mut script = script_with_mysql_group();
+    script.create_with_groups(quorum(on_sites(
+        with_fragmentation(table("t", "id integer key"), NewFragmentation::List("id".into())),
         &["g"],
     )));
     let fragment = |name: &str, bounds, sites: &[&str]| {
@@ -216,12 +219,16 @@ fn the_sites_of_a_declared_fragment_become_a_group() {
 
 #[test]
 fn rejects_invalid_group_allocation() {
-    let script = databases();
+    let script = script_with_mysql_group();
     let too_few = "22023 replication = 'quorum' requires 3 sites for this table, but found 2";
-    assert_eq!(script.group_allocation_error(quorum(whole("t", &["bj", "hk"]))), too_few);
-    let idle = "22023 option \"failures\" only applies when replication = 'quorum' creates new replica groups";
-    for table in [whole("t", &["bj", "hk", "sh"]), quorum(whole("t", &["g"]))] {
-        assert_eq!(script.group_allocation_error(NewTable { group: options(&[("failures", "1")]), ..table }), idle);
+    assert_eq!(script.group_allocation_error(quorum(unfragmented("t", &["bj", "hk"]))), too_few);
+    let unused_option_error =
+        "22023 option \"failures\" only applies when replication = 'quorum' creates new replica groups";
+    for table in [unfragmented("t", &["bj", "hk", "sh"]), quorum(unfragmented("t", &["g"]))] {
+        assert_eq!(
+            script.group_allocation_error(NewTable { group: options(&[("failures", "1")]), ..table }),
+            unused_option_error
+        );
     }
 }
 

@@ -12,7 +12,7 @@ pub(super) fn begin(table: &str, fragment: &str, from: Option<&str>, to: &str) -
 }
 
 pub(super) fn promote(table: &str, fragment: &str, site: &str) -> CatalogCommand {
-    CatalogCommand::PromoteCopy { table: table.into(), fragment: fragment.into(), site: site.into() }
+    CatalogCommand::PromoteReplica { table: table.into(), fragment: fragment.into(), site: site.into() }
 }
 
 fn cancel(table: &str, fragment: &str) -> CatalogCommand {
@@ -20,7 +20,7 @@ fn cancel(table: &str, fragment: &str) -> CatalogCommand {
 }
 
 pub(super) fn mark_stale_command(site: &str) -> CatalogCommand {
-    CatalogCommand::SetBehind { site: site.into(), lost: false }
+    CatalogCommand::MarkSiteStale { site: site.into(), lost: false }
 }
 
 pub(super) fn rejoin(site: &str) -> CatalogCommand {
@@ -28,20 +28,20 @@ pub(super) fn rejoin(site: &str) -> CatalogCommand {
 }
 
 /// Formats the replicas of a fragment as `serving | joining | stale`.
-pub(super) fn replicas_of(script: &Script, table: &str, at: usize) -> String {
+pub(super) fn replicas_of(script: &Script, table: &str, position: usize) -> String {
     let name = |id: &SiteId| script.catalog.sites[id].name.clone();
-    let f = &script.table(table).fragments[at];
+    let f = &script.table(table).fragments[position];
     let show = |sites: Vec<String>| sites.join(" ");
     format!(
         "{} | {} | {}",
         show(f.replicas.iter().map(name).collect()),
         show(f.joining.keys().map(name).collect()),
-        show(f.behind.keys().map(name).collect())
+        show(f.stale_replicas.keys().map(name).collect())
     )
 }
 
 /// Creates a table with two fragments, on `bj` and `hk`, and a table derived from it.
-pub(super) fn group() -> Script {
+pub(super) fn co_located_pair() -> Script {
     let mut script = Script::new();
     let mut users = table("users", "id integer key");
     users.sites = vec!["bj".into(), "hk".into()];
@@ -53,19 +53,19 @@ pub(super) fn group() -> Script {
 }
 
 /// Creates a table with replicas on `bj` and `hk`.
-pub(super) fn replicated_table(choice: OnReplicaDown) -> Script {
+pub(super) fn replicated_table(policy: OnReplicaDown) -> Script {
     let mut script = Script::new();
     let mut be_read = table("be_read", "id integer key, n integer unique");
-    be_read.fragmentation = NewFragmentation::Copies;
+    be_read.fragmentation = NewFragmentation::Replicated;
     be_read.sites = vec!["bj".into(), "hk".into()];
-    be_read.on_replica_down = choice;
+    be_read.on_replica_down = policy;
     script.create(be_read);
     script
 }
 
 #[test]
 fn corresponding_fragments_move_together() {
-    let mut script = group();
+    let mut script = co_located_pair();
     script.ok(begin("reads", "reads_0", None, "sh"));
     assert_eq!(replicas_of(&script, "users", 0), "bj | sh | ");
     assert_eq!(replicas_of(&script, "reads", 0), "bj | sh | ");
@@ -83,7 +83,7 @@ fn corresponding_fragments_move_together() {
 
 #[test]
 fn rejects_invalid_moves() {
-    let mut script = group();
+    let mut script = co_located_pair();
     for (command, state) in [
         (begin("users", "users_0", None, "bj"), "55000"),
         (begin("users", "users_0", Some("hk"), "sh"), "55000"),
@@ -98,7 +98,7 @@ fn rejects_invalid_moves() {
     }
     // Foreign keys do not restrict moves, because they are enforced across sites.
     let mut parent = table("parent", "id integer key");
-    parent.fragmentation = NewFragmentation::Copies;
+    parent.fragmentation = NewFragmentation::Replicated;
     parent.sites = vec!["bj".into(), "hk".into()];
     script.create(parent);
     let mut child = table("child", "id integer key, p integer");
@@ -143,8 +143,8 @@ fn stale_replica_rejoins_and_is_promoted() {
     assert!(script.error_of(rename("m")).starts_with("55000"));
     script.ok(mark_stale_command("hk"));
     script.ok(rejoin("hk"));
-    let building = script.table("be_read").fragments[0].joining[&serving];
-    assert_eq!((building.replaces, building.stale, building.since), (None, true, script.catalog.version));
+    let pending = script.table("be_read").fragments[0].joining[&serving];
+    assert_eq!((pending.replaces, pending.stale, pending.since), (None, true, script.catalog.version));
     script.ok(promote("be_read", "be_read", "hk"));
     assert_eq!(replicas_of(&script, "be_read", 0), "bj hk |  | ");
     script.ok(rename("m"));
@@ -155,7 +155,7 @@ fn marking_replica_stale_requires_catch_up_option() {
     let mut script = replicated_table(OnReplicaDown::Refuse);
     assert!(script.error_of(mark_stale_command("hk")).starts_with("55000"));
     let set =
-        |choice| CatalogCommand::AlterTable { table: "be_read".into(), change: TableChange::SetOnReplicaDown(choice) };
+        |policy| CatalogCommand::AlterTable { table: "be_read".into(), change: TableChange::SetOnReplicaDown(policy) };
     script.ok(set(OnReplicaDown::CatchUp));
     script.ok(mark_stale_command("hk"));
     script.ok(set(OnReplicaDown::Refuse));
@@ -179,20 +179,20 @@ fn move_survives_outage_of_source_and_target() {
 fn lost_replica_is_rebuilt_on_another_site() {
     let mut script = replicated_table(OnReplicaDown::Refuse);
     assert!(script.error_of(begin("be_read", "be_read", Some("sh"), "sh")).starts_with("55000"));
-    script.ok(CatalogCommand::SetBehind { site: "hk".into(), lost: true });
+    script.ok(CatalogCommand::MarkSiteStale { site: "hk".into(), lost: true });
     assert_eq!(replicas_of(&script, "be_read", 0), "bj |  | hk");
     script.ok(begin("be_read", "be_read", Some("hk"), "sh"));
     assert_eq!(replicas_of(&script, "be_read", 0), "bj | sh | hk");
     script.ok(promote("be_read", "be_read", "sh"));
     assert_eq!(replicas_of(&script, "be_read", 0), "bj sh |  | ");
     // The last serving replica cannot be marked stale.
-    script.ok(CatalogCommand::SetBehind { site: "sh".into(), lost: true });
-    assert!(script.error_of(CatalogCommand::SetBehind { site: "bj".into(), lost: true }).starts_with("55000"));
+    script.ok(CatalogCommand::MarkSiteStale { site: "sh".into(), lost: true });
+    assert!(script.error_of(CatalogCommand::MarkSiteStale { site: "bj".into(), lost: true }).starts_with("55000"));
 }
 
 #[test]
 fn reads_catalog_without_on_replica_down() {
-    let script = group();
+    let script = co_located_pair();
     let mut stored = serde_json::to_value(&script.catalog).expect("the catalog should serialize");
     for table in stored["tables"].as_object_mut().expect("tables").values_mut() {
         table.as_object_mut().expect("a table should be a JSON object").remove("on_replica_down");

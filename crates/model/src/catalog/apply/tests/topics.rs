@@ -3,7 +3,10 @@
 use super::*;
 
 fn topic(name: &str) -> CatalogCommand {
-    let table = with(table(name, "user_id text, event_id uuid key"), NewFragmentation::Hash(vec!["user_id".into()]));
+    let table = with_fragmentation(
+        table(name, "user_id text, event_id uuid key"),
+        NewFragmentation::Hash(vec!["user_id".into()]),
+    );
     CatalogCommand::CreateTopic {
         table: Box::new(NewTable { fragments: Some(2), ..table }),
         retention: Some(60),
@@ -36,7 +39,7 @@ fn consumer_tables_are_co_located_with_topic_and_dropped_with_consumer() {
     assert_eq!(s.fragments("atoll.waiting_c").len(), 2);
     assert!(s.fragments("atoll.rejected_c")[1].contains("with events"), "{:?}", s.fragments("atoll.rejected_c"));
     let events = s.table("events").id;
-    assert_eq!(s.catalog.topics[&events].waiting, [s.table("atoll.waiting_c").id]);
+    assert_eq!(s.catalog.topics[&events].queue_tables, [s.table("atoll.waiting_c").id]);
 
     assert_eq!(s.error_of(consumer("c", "events", &[], false)), "42710 consumer c already exists");
     assert_eq!(s.error_of(consumer("x", "done", &[], false)), "42809 \"done\" is not a topic");
@@ -51,7 +54,7 @@ fn consumer_tables_are_co_located_with_topic_and_dropped_with_consumer() {
     assert!(s.error_of(drop_table("events", false)).contains("cannot drop topic events"));
     s.ok(CatalogCommand::DropConsumer { name: "c".into() });
     assert_eq!(s.catalog.tables.len(), tables);
-    assert!(s.catalog.topics[&events].waiting.is_empty());
+    assert!(s.catalog.topics[&events].queue_tables.is_empty());
     s.ok(consumer("c", "events", &["done"], false));
     s.ok(drop_table("events", true));
     assert!(s.catalog.consumers.is_empty() && s.catalog.topics.is_empty());

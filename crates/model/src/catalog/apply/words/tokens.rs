@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum TokenKind {
     /// A keyword or an unquoted name.
     Word,
     QuotedName,
@@ -16,7 +16,7 @@ pub(super) enum Kind {
 }
 
 pub(super) struct Token {
-    pub(super) kind: Kind,
+    pub(super) kind: TokenKind,
     /// The normalized text: lower case for words, and without quotes for quoted names.
     pub(super) text: String,
     /// The token's byte range in the SQL text.
@@ -26,11 +26,11 @@ pub(super) struct Token {
 impl Token {
     /// Returns true if the token is the given keyword or symbol.
     pub(super) fn is(&self, text: &str) -> bool {
-        matches!(self.kind, Kind::Word | Kind::Symbol) && self.text == text
+        matches!(self.kind, TokenKind::Word | TokenKind::Symbol) && self.text == text
     }
 
     pub(super) fn is_name(&self) -> bool {
-        matches!(self.kind, Kind::Word | Kind::QuotedName)
+        matches!(self.kind, TokenKind::Word | TokenKind::QuotedName)
     }
 }
 
@@ -44,9 +44,9 @@ pub(super) fn tokenize(sql: &str) -> Vec<Token> {
         let Some(kind) = kind else { continue };
         let source = &sql[span.clone()];
         let text = match kind {
-            Kind::QuotedName => source[1..].strip_suffix('"').unwrap_or_default().replace("\"\"", "\""),
-            Kind::Literal => String::new(),
-            Kind::Word | Kind::Symbol => source.to_ascii_lowercase(),
+            TokenKind::QuotedName => source[1..].strip_suffix('"').unwrap_or_default().replace("\"\"", "\""),
+            TokenKind::Literal => String::new(),
+            TokenKind::Word | TokenKind::Symbol => source.to_ascii_lowercase(),
         };
         tokens.push(Token { kind, text, span });
     }
@@ -54,22 +54,22 @@ pub(super) fn tokenize(sql: &str) -> Vec<Token> {
 }
 
 /// Returns the kind and length of the first token of a non-empty text. Whitespace and comments have no kind.
-fn scan(text: &str) -> (Option<Kind>, usize) {
+fn scan(text: &str) -> (Option<TokenKind>, usize) {
     let word = || text.find(|c| !is_word(c)).unwrap_or(text.len());
     let first = text.chars().next().unwrap_or(' ');
     match text.as_bytes() {
         [b'-', b'-', ..] => (None, text.find('\n').unwrap_or(text.len())),
         [b'/', b'*', ..] => (None, text.find("*/").map_or(text.len(), |end| end + 2)),
-        [b'"', ..] => (Some(Kind::QuotedName), quoted(text, false)),
-        [b'\'', ..] => (Some(Kind::Literal), quoted(text, false)),
-        [b'e' | b'E', b'\'', ..] => (Some(Kind::Literal), 1 + quoted(&text[1..], true)),
-        [b'u' | b'U', b'&', b'\'', ..] => (Some(Kind::Literal), 2 + quoted(&text[2..], false)),
-        [b'$', ..] => (Some(Kind::Literal), dollar_quoted(text).unwrap_or_else(word)),
-        [b'0'..=b'9', ..] => (Some(Kind::Literal), word()),
-        [b':', b':', ..] => (Some(Kind::Symbol), 2),
+        [b'"', ..] => (Some(TokenKind::QuotedName), quoted_length(text, false)),
+        [b'\'', ..] => (Some(TokenKind::Literal), quoted_length(text, false)),
+        [b'e' | b'E', b'\'', ..] => (Some(TokenKind::Literal), 1 + quoted_length(&text[1..], true)),
+        [b'u' | b'U', b'&', b'\'', ..] => (Some(TokenKind::Literal), 2 + quoted_length(&text[2..], false)),
+        [b'$', ..] => (Some(TokenKind::Literal), dollar_quoted_length(text).unwrap_or_else(word)),
+        [b'0'..=b'9', ..] => (Some(TokenKind::Literal), word()),
+        [b':', b':', ..] => (Some(TokenKind::Symbol), 2),
         _ if first.is_whitespace() => (None, first.len_utf8()),
-        _ if is_word(first) => (Some(Kind::Word), word()),
-        _ => (Some(Kind::Symbol), first.len_utf8()),
+        _ if is_word(first) => (Some(TokenKind::Word), word()),
+        _ => (Some(TokenKind::Symbol), first.len_utf8()),
     }
 }
 
@@ -79,23 +79,23 @@ fn is_word(c: char) -> bool {
 
 /// Returns the length of the quoted token at the start of `text`. With `escapes`, a backslash escapes the next
 /// character.
-fn quoted(text: &str, escapes: bool) -> usize {
+fn quoted_length(text: &str, escapes: bool) -> usize {
     let bytes = text.as_bytes();
     let quote = bytes[0];
-    let mut at = 1;
-    while at < bytes.len() {
-        match bytes[at] {
-            b'\\' if escapes => at += 2,
-            byte if byte != quote => at += 1,
-            _ if bytes.get(at + 1) == Some(&quote) => at += 2,
-            _ => return at + 1,
+    let mut offset = 1;
+    while offset < bytes.len() {
+        match bytes[offset] {
+            b'\\' if escapes => offset += 2,
+            byte if byte != quote => offset += 1,
+            _ if bytes.get(offset + 1) == Some(&quote) => offset += 2,
+            _ => return offset + 1,
         }
     }
     text.len()
 }
 
 /// Returns the length of the `$tag$…$tag$` string at the start of `text`, or `None` for a parameter such as `$1`.
-fn dollar_quoted(text: &str) -> Option<usize> {
+fn dollar_quoted_length(text: &str) -> Option<usize> {
     let tag_end = 1 + text[1..].find(|c: char| !c.is_alphanumeric() && c != '_')?;
     let body = text[tag_end..].strip_prefix('$')?;
     let delimiter = &text[..=tag_end];

@@ -1,0 +1,161 @@
+//! Starts a repartition and waits for it to finish.
+//!
+//! Invariant: if writers cannot keep the target fragments up to date, no catalog that lists them as targets is ever
+//! committed. In that case, a single transaction starts the repartition, fills the targets and switches to them.
+
+use super::{RepartitionId, SplitManager, load};
+use crate::context::NodeContext;
+use crate::rows::Key;
+use crate::serving::maintenance_options;
+use crate::term::NodeRequest;
+use crate::transaction::Txn;
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, RelationId, RepartitionOp, RepartitionStep, Result,
+    SiteId, Table,
+};
+use atoll_ports::cluster::{SiteInfo, Transaction as _};
+use atoll_ports::site::BranchOptions;
+use futures::TryStreamExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Lock timeout for starting a manual repartition. A load-based one uses a shorter timeout, so that writers do not wait
+/// long.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+const AUTO_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum number of row keys sampled to find the median.
+const MAX_SAMPLED_KEYS: usize = 4096;
+
+/// A repartition that has been started.
+pub(super) struct StartedRepartition {
+    table: RelationId,
+    id: RepartitionId,
+    /// The table's generation before the switch.
+    generation: u64,
+    /// The names of the target fragments.
+    pub(super) targets: Vec<String>,
+}
+
+pub(super) async fn repartition(manager: &SplitManager, table: &str, operation: RepartitionOp) -> Result<()> {
+    wait_for(manager, &begin(&manager.node, table, operation, false).await?).await
+}
+
+/// Starts a repartition. A repartition that runs entirely under table locks has already finished when this returns.
+pub(super) async fn begin(
+    node: &Arc<NodeContext>,
+    table: &str,
+    mut operation: RepartitionOp,
+    by_load: bool,
+) -> Result<StartedRepartition> {
+    let catalog = node.catalog.latest();
+    if let RepartitionOp::Split { fragment, at: split_key @ None } = &mut operation {
+        *split_key = choose_split_key(node, &catalog, catalog.fragment_named(Some(table), fragment)?).await?;
+    }
+    let down_sites = catalog.sites.keys().copied().filter(|site| node.sites.is_down(*site)).collect();
+    let lock_timeout = if by_load { AUTO_LOCK_TIMEOUT } else { LOCK_TIMEOUT };
+    let txn = Txn::begin(node, BranchOptions { lock_timeout, ..BranchOptions::default() });
+    txn.apply(step_command(table, RepartitionStep::Begin { operation, by_load, down_sites })).await?;
+    let catalog = txn.catalog();
+    let tables = catalog.table(table).map(|table| catalog.co_located_tables(table.id)).unwrap_or_default();
+    let Some((root, first)) = tables.first().and_then(|root| Some((root, root.target_fragments().first()?))) else {
+        return Err(Error::internal(format!("table \"{table}\" has no target fragments")));
+    };
+    if tables.iter().any(|table| table.fills_targets_under_lock()) {
+        for table in &tables {
+            txn.target_fill().fill_targets(table).await?;
+        }
+        switch(node, &txn, table).await?;
+    } else {
+        txn.commit().await?;
+    }
+    let targets = root.target_fragments().iter().map(|target| target.name.clone()).collect();
+    Ok(StartedRepartition { table: root.id, id: first.id, generation: root.repartitioning.generation, targets })
+}
+
+pub(super) fn step_command(table: &str, step: RepartitionStep) -> CatalogCommand {
+    CatalogCommand::Repartition { table: table.to_owned(), step }
+}
+
+/// Switches to the target fragments and commits.
+pub(super) async fn switch(node: &Arc<NodeContext>, txn: &Txn, table: &str) -> Result<()> {
+    txn.apply(step_command(table, RepartitionStep::Switch)).await?;
+    let _serving = node.serving.lock_serving_exclusive().await?;
+    txn.commit().await.map(drop)
+}
+
+/// Waits until the target fragments serve.
+pub(super) async fn wait_for(manager: &SplitManager, started: &StartedRepartition) -> Result<()> {
+    loop {
+        let changed = manager.changed.notified();
+        tokio::pin!(changed);
+        changed.as_mut().enable();
+        match manager.node.catalog.latest().tables.get(&started.table) {
+            Some(table) if table.repartitioning.generation > started.generation => return Ok(()),
+            Some(table) if table.target_fragments().first().is_some_and(|target| target.id == started.id) => {}
+            _ => return Err(fetch_abort_error(manager, started.id).await?.unwrap_or_else(cancelled_error)),
+        }
+        tokio::select! {
+            () = changed => {}
+            () = manager.node.role.term_ended() => return Err(coordinator_changed_error()),
+        }
+    }
+}
+
+fn cancelled_error() -> Error {
+    Error::new(ErrorKind::NotInPrerequisiteState, "the fragment split or merge was aborted")
+        .detail("It was cancelled, or the table's definition or replicas were changed concurrently.")
+}
+
+fn coordinator_changed_error() -> Error {
+    Error::new(
+        ErrorKind::StatementCompletionUnknown,
+        "the coordinator changed; the fragment split or merge continues on the new coordinator",
+    )
+    .hint("Use SELECT * FROM atoll.moves to see its progress.")
+    .indeterminate()
+}
+
+/// Returns the key at which to split a range: the median of its load, or else of its rows.
+async fn choose_split_key(
+    node: &Arc<NodeContext>,
+    catalog: &Catalog,
+    (table, fragment_index): (&Arc<Table>, usize),
+) -> Result<Option<Key>> {
+    if !matches!(table.fragments[fragment_index].bounds, FragmentBounds::Range { .. }) {
+        return Ok(None);
+    }
+    let loads = load::co_located_loads(node, &catalog.co_located_tables(table.id)).await;
+    match loads.get(fragment_index).filter(|load| !load.is_ascending()).and_then(load::Load::median_key) {
+        Some(key) => Ok(Some(key)),
+        None => median_row_key(node, table, fragment_index).await,
+    }
+}
+
+/// Returns the approximate median key of a fragment's rows. The sampling stride doubles whenever the sample is full.
+async fn median_row_key(node: &Arc<NodeContext>, table: &Arc<Table>, fragment_index: usize) -> Result<Option<Key>> {
+    let txn = Txn::begin(node, BranchOptions { read_only: true, ..maintenance_options() });
+    let mut rows = txn.storage().stored_columns(table, fragment_index, None, &table.fragmentation_positions()).await?;
+    let (mut keys, mut stride, mut row_count) = (vec![], 1u64, 0u64);
+    while let Some(batch) = rows.try_next().await? {
+        for key in batch {
+            if row_count.is_multiple_of(stride) {
+                keys.push((key, 1.0));
+            }
+            row_count += 1;
+            if keys.len() == MAX_SAMPLED_KEYS {
+                keys = keys.into_iter().step_by(2).collect();
+                stride *= 2;
+            }
+        }
+    }
+    Ok(load::weighted_median(&keys))
+}
+
+/// Returns the error that ended a repartition, as the coordinator recorded it.
+async fn fetch_abort_error(manager: &SplitManager, repartition_id: RepartitionId) -> Result<Option<Error>> {
+    match manager.node.role.follower_term() {
+        None => Ok(manager.abort_error(repartition_id)),
+        Some(term) => term.call_coordinator(&NodeRequest::BackfillError(repartition_id, SiteId(0))).await,
+    }
+}

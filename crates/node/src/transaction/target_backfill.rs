@@ -1,0 +1,158 @@
+//! Copies existing rows to the target fragments of a split or merge, and verifies the result.
+//!
+//! Invariant: a row is copied under its lock at the source fragment, or under an exclusive lock on the table.
+
+use super::branches::Branches;
+use super::placement::Placement;
+use super::snapshots::Snapshots;
+use super::write::repartition::{self, TargetWriter, TargetWrites, replicas_of, target_for_row};
+use crate::context::NodeContext;
+use crate::route;
+use crate::rows::{self, Key};
+use atoll_model::{Error, ErrorKind, Fragmentation, Replication, Result, Row, Table, Value};
+use atoll_ports::digest::Digest;
+use atoll_ports::site::{KeyRange, LockMode, LockWait, Replica, RowChange};
+use std::sync::Arc;
+
+/// Number of rows read at a time while the table is locked.
+const SCAN_BATCH_ROWS: usize = 8192;
+
+/// Fills and verifies target fragments.
+pub(crate) struct TargetFiller<'a> {
+    pub(super) node: &'a NodeContext,
+    pub(super) branches: Branches<'a>,
+    pub(super) snapshots: Snapshots<'a>,
+    pub(super) placement: Placement<'a>,
+    pub(super) targets: TargetWriter<'a>,
+}
+
+impl TargetFiller<'_> {
+    /// Locks rows of a source fragment and copies them to their targets. Returns the keys that were skipped because
+    /// other transactions have locked them.
+    pub(crate) async fn copy_to_targets(
+        &self,
+        table: &Arc<Table>,
+        fragment_index: usize,
+        keys: Vec<Key>,
+        wait: LockWait,
+    ) -> Result<Vec<Key>> {
+        let source = route::first_replica(table, fragment_index)?;
+        let locked =
+            self.branches.branch_at(source.site).await?.lock(&source, &keys, LockMode::Exclusive, wait).await?;
+        let (mut skipped, mut changes) = (vec![], vec![vec![]; table.target_fragments().len()]);
+        for (locked, key) in locked.into_iter().zip(keys) {
+            match (locked.locked, locked.row) {
+                (false, _) => skipped.push(key),
+                (true, Some(row)) => changes[target_for_row(table, &row)?].push(RowChange::Insert(row)),
+                // The transaction that deleted the row has also written to the targets.
+                (true, None) => {}
+            }
+        }
+        self.targets.write_targets(table, changes).await?;
+        Ok(skipped)
+    }
+
+    /// Copies all rows of a table to its empty target fragments. The caller must have locked the table exclusively and
+    /// filled the targets of its parent.
+    pub(crate) async fn fill_targets(&self, table: &Arc<Table>) -> Result<()> {
+        if let Some(replicator) = self.node.replicator.as_ref().filter(|_| table.leaderless().is_some()) {
+            replicator.copy_request_ids(table).await?;
+        }
+        // The replicas of a leaderless table have converged by now, so each target starts with unversioned rows. The
+        // target's replicas add these rows to their clocks after the targets have replaced the sources.
+        let unversioned =
+            table.leaderless().map(|_| Arc::new(Table { replication: Replication::All, ..(**table).clone() }));
+        let table = unversioned.as_ref().unwrap_or(table);
+        for fragment_index in table.source_positions() {
+            let source = route::first_replica(table, fragment_index)?;
+            let branch = self.branches.branch_at(source.site).await?;
+            branch.begin_statement();
+            let mut after = None;
+            loop {
+                let batch = rows::read_run(&*branch, &source, after, SCAN_BATCH_ROWS).await?;
+                after = batch.rows.last().map(|row| table.key_of(row));
+                self.insert_into_targets(table, batch.rows).await?;
+                if batch.reaches_end {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn insert_into_targets(&self, table: &Arc<Table>, rows: Vec<Row>) -> Result<()> {
+        let mut changes: TargetWrites = vec![vec![]; table.target_fragments().len()];
+        for row in rows {
+            changes[self.find_target(table, &row).await?].push(RowChange::Insert(row));
+        }
+        for (target, changes) in table.target_fragments().iter().zip(changes).filter(|(_, changes)| !changes.is_empty())
+        {
+            for replica in replicas_of(table, target) {
+                self.branches.branch_at(replica.site).await?.apply(&replica, changes.clone()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the target fragment for a row, looking up its parent row if necessary.
+    async fn find_target(&self, table: &Table, row: &[Value]) -> Result<usize> {
+        if !matches!(table.fragmentation, Fragmentation::Derived { direct: false, .. }) {
+            return target_for_row(table, row);
+        }
+        if table.target_fragments().len() == 1 {
+            return Ok(0);
+        }
+        let (parent, value) = self.placement.parent_of(table, row)?;
+        for (target_index, target) in parent.target_fragments().iter().enumerate() {
+            let Some(replica) = replicas_of(&parent, target).next() else { continue };
+            if self.branches.branch_at(replica.site).await?.get(&replica, std::slice::from_ref(value)).await?.is_some()
+            {
+                return Ok(target_index);
+            }
+        }
+        Err(repartition::misplaced_row_error(table))
+    }
+
+    /// Checks, in consistent snapshots, that the replicas of each target agree and that the targets' digests add up to
+    /// those of the sources. Takes no locks.
+    pub(crate) async fn verify_targets(&self, table: &Arc<Table>) -> Result<()> {
+        let sources = table
+            .source_positions()
+            .into_iter()
+            .map(|fragment_index| route::first_replica(table, fragment_index))
+            .collect::<Result<Vec<_>>>()?;
+        sources.iter().for_each(|source| self.snapshots.announce(source.site));
+        table
+            .target_fragments()
+            .iter()
+            .flat_map(|target| &target.replicas)
+            .for_each(|site| self.snapshots.announce(*site));
+        let (mut source_digest, mut target_digest, mut replicas_agree) = (Digest::default(), Digest::default(), true);
+        for source in &sources {
+            source_digest = source_digest.plus(self.digest_of(source).await?);
+        }
+        for target in table.target_fragments() {
+            let mut first = None;
+            for replica in replicas_of(table, target) {
+                let digest = self.digest_of(&replica).await?;
+                replicas_agree &= *first.get_or_insert(digest) == digest;
+            }
+            target_digest = target_digest.plus(first.unwrap_or_default());
+        }
+        if replicas_agree && source_digest == target_digest {
+            return Ok(());
+        }
+        let message = format!("the new fragments of table \"{}\" do not match the old ones", table.name);
+        Err(Error::new(ErrorKind::DataCorrupted, message)
+            .detail(format!(
+                "The old fragments have {} rows, and the new ones have {}.",
+                source_digest.rows, target_digest.rows
+            ))
+            .hint("The fragments were modified outside Atoll. The old fragments remain in service.")
+            .table(&table.name))
+    }
+
+    async fn digest_of(&self, replica: &Replica) -> Result<Digest> {
+        self.snapshots.branch_for_read(replica.site).await?.digest(replica, &KeyRange::ALL).await
+    }
+}

@@ -1,0 +1,56 @@
+//! A replica under verification, in a branch that it shares with other replicas.
+//!
+//! Invariant: a failed step rolls the branch back to its initial savepoint and keeps its snapshot, so that other checks
+//! can continue.
+
+use atoll_model::{Error, Result};
+use atoll_ports::site::{Branch, Replica};
+use std::future::Future;
+use std::sync::Arc;
+
+/// A branch whose snapshot has been taken.
+#[derive(Clone)]
+pub(super) struct SnapshotBranch {
+    pub(super) branch: Arc<dyn Branch>,
+    /// The savepoint to roll back to after an error.
+    savepoint: u64,
+}
+
+impl SnapshotBranch {
+    pub(super) fn of(branch: Arc<dyn Branch>) -> Self {
+        SnapshotBranch { savepoint: branch.savepoint(), branch }
+    }
+}
+
+/// A replica under verification, with its names and the branch that reads it.
+pub(super) struct CheckedReplica {
+    pub(super) replica: Replica,
+    /// The name of the site.
+    pub(super) site: String,
+    pub(super) fragment: String,
+    pub(super) branch: Arc<dyn Branch>,
+    savepoint: u64,
+}
+
+impl CheckedReplica {
+    pub(super) fn new(replica: Replica, site: String, fragment: String, open: SnapshotBranch) -> Self {
+        CheckedReplica { replica, site, fragment, branch: open.branch, savepoint: open.savepoint }
+    }
+
+    /// Runs a step, and rolls back to the savepoint if it fails.
+    pub(super) async fn run_step<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
+        let outcome = step.await;
+        if outcome.is_err() {
+            self.branch.rollback_to(self.savepoint);
+        }
+        outcome
+    }
+}
+
+/// Formats an error and its detail as one line.
+pub(super) fn error_line(error: &Error) -> String {
+    match error.detail_text() {
+        Some(detail) => format!("{}: {detail}", error.message()),
+        None => error.message().to_owned(),
+    }
+}

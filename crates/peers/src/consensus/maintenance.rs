@@ -1,0 +1,134 @@
+//! Background maintenance of a replica: compacts the log, completes and publishes membership changes, and tracks the
+//! members and their replication lag.
+
+use super::entry::Raft;
+use super::log::Log;
+use super::members::{LIVENESS_TIMEOUT, Member, roles};
+use super::message::{Lags, LeaderReply, LeaderRequest};
+use super::peer::{Peer, stopped};
+use openraft::error::Fatal;
+use openraft::metrics::{RaftServerMetrics, WaitError};
+use openraft::{BasicNode, ChangeMembers, RaftMetrics, ServerState};
+use rand::seq::SliceRandom as _;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// Log size in bytes that triggers a snapshot, regardless of the number of entries.
+const MAX_LOG_BYTES: usize = 64 << 20;
+
+/// Interval between maintenance rounds.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Maximum time to wait for a snapshot in one round.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum number of nodes that are queried in turn for the member list in one round.
+const MAX_NODES_QUERIED: usize = 3;
+
+/// Returns a watch of the members and their roles.
+pub(super) fn watch_member_roles(raft: &Raft) -> watch::Receiver<Vec<Member>> {
+    let mut metrics = raft.server_metrics();
+    let current_roles =
+        |metrics: &RaftServerMetrics<u64, BasicNode>| roles(&metrics.membership_config, metrics.current_leader);
+    let (sender, changes) = watch::channel(current_roles(&metrics.borrow_and_update()));
+    tokio::spawn(async move {
+        while metrics.changed().await.is_ok() {
+            let all = current_roles(&metrics.borrow_and_update());
+            sender.send_if_modified(|current| {
+                let has_changed = *current != all;
+                *current = all;
+                has_changed
+            });
+        }
+    });
+    changes
+}
+
+/// Runs until the replica stops.
+pub(super) async fn run(peer: Peer, log: Log) {
+    let raft = &peer.raft;
+    let mut joint = None;
+    let has_stopped = |metrics: &RaftMetrics<u64, BasicNode>| metrics.running_state.is_err();
+    while let Err(WaitError::Timeout(..)) =
+        raft.wait(Some(MAINTENANCE_INTERVAL)).metrics(has_stopped, "replica has stopped").await
+    {
+        let round = async {
+            if log.bytes() > MAX_LOG_BYTES {
+                compact_log(raft).await?;
+            }
+            finish_change(raft, &mut joint).await
+        };
+        if round.await.is_err() {
+            break;
+        }
+        refresh_from_leader(&peer).await;
+    }
+    if let Err(fatal) = &raft.metrics().borrow().running_state
+        && !matches!(fatal, Fatal::Stopped)
+    {
+        let error = stopped(fatal);
+        tracing::error!(hint = error.hint_text(), "{}", error.message());
+    }
+}
+
+/// Fetches the member list and the replication lag from the leader.
+async fn refresh_from_leader(peer: &Peer) {
+    let reported = if peer.is_leader() { None } else { fetch_members(peer).await };
+    if peer.is_leader() || reported.is_some() {
+        peer.is_removed.send_replace(reported.as_ref().is_some_and(|lags| !lags.contains_key(&peer.node_id)));
+    }
+    // Without a response, discard the previous values, which may be outdated.
+    *peer.lags.lock() = reported.unwrap_or_default();
+}
+
+/// Requests the member list from the leader, if that is another node. A removed node gets no leader updates, so it
+/// requests a redirect from other members.
+async fn fetch_members(peer: &Peer) -> Option<Lags> {
+    let mut next: Vec<String> = peer.members().into_iter().map(|member| member.address).collect();
+    next.shuffle(&mut rand::rng());
+    next.extend(peer.leader_address());
+    for _ in 0..MAX_NODES_QUERIED {
+        next.retain(|address| **address != *peer.address);
+        match peer.call_at(&next.pop()?, &LeaderRequest::Lags, Instant::now() + LIVENESS_TIMEOUT).await {
+            Ok(LeaderReply::Lags(lags)) => return Some(lags),
+            Ok(LeaderReply::NotLeader(leader)) => next.extend(leader),
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Replaces all applied entries with a snapshot.
+async fn compact_log(raft: &Raft) -> Result<(), Fatal<u64>> {
+    let Some(applied) = raft.metrics().borrow().last_applied else { return Ok(()) };
+    raft.trigger().snapshot().await?;
+    // If the snapshot takes longer, the remaining entries are purged in a later round.
+    let _ = raft
+        .wait(Some(SNAPSHOT_TIMEOUT))
+        .metrics(|metrics| metrics.snapshot >= Some(applied), "snapshot is built")
+        .await;
+    raft.trigger().purge_log(applied.index).await
+}
+
+/// Completes a joint-consensus membership change. It has two steps, and a leader that fails between them leaves the
+/// second to its successor.
+async fn finish_change(raft: &Raft, previously_pending: &mut Option<u64>) -> Result<(), Fatal<u64>> {
+    let metrics = raft.metrics().borrow().clone();
+    metrics.running_state?;
+    let (membership, is_leader) = (&metrics.membership_config, metrics.state == ServerState::Leader);
+    let pending_change = membership
+        .log_id()
+        .map(|log_id| log_id.index)
+        .filter(|_| is_leader && membership.membership().get_joint_config().len() > 1);
+    // Act only if the change was already pending in the previous round. A recent one is probably still in progress.
+    if pending_change.is_some()
+        && *previously_pending == pending_change
+        && let Some(voters) = membership.membership().get_joint_config().last()
+        && let Err(error) = raft.change_membership(ChangeMembers::ReplaceAllVoters(voters.clone()), true).await
+    {
+        tracing::debug!(%error, "could not complete a cluster membership change yet");
+    }
+    *previously_pending = pending_change;
+    Ok(())
+}

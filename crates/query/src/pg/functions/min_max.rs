@@ -1,0 +1,67 @@
+//! `min` and `max`.
+//!
+//! Invariant: NaN is greater than every number, and infinity is an ordinary value. DataFusion 55 handles this in its
+//! single-group accumulator but not in its grouped one, so floats use one accumulator per group. Everything else is
+//! delegated to DataFusion.
+
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::functions_aggregate::min_max::{max_udaf, min_udaf};
+use datafusion::logical_expr::function::AccumulatorArgs;
+use datafusion::logical_expr::utils::AggregateOrderSensitivity;
+use datafusion::logical_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, ReversedUDAF, Signature,
+};
+use std::sync::{Arc, LazyLock};
+
+pub(crate) static MIN: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| Arc::new(MinMaxAggregate(min_udaf()).into()));
+pub(crate) static MAX: LazyLock<Arc<AggregateUDF>> = LazyLock::new(|| Arc::new(MinMaxAggregate(max_udaf()).into()));
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct MinMaxAggregate(Arc<AggregateUDF>);
+
+impl AggregateUDFImpl for MinMaxAggregate {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.0.signature()
+    }
+
+    fn coerce_types(&self, types: &[DataType]) -> Result<Vec<DataType>> {
+        self.0.coerce_types(types)
+    }
+
+    fn return_type(&self, types: &[DataType]) -> Result<DataType> {
+        self.0.return_type(types)
+    }
+
+    fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        self.0.accumulator(args)
+    }
+
+    fn groups_accumulator_supported(&self, args: AccumulatorArgs<'_>) -> bool {
+        !args.return_field.data_type().is_floating() && self.0.groups_accumulator_supported(args)
+    }
+
+    fn create_groups_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn GroupsAccumulator>> {
+        self.0.create_groups_accumulator(args)
+    }
+
+    fn create_sliding_accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        self.0.create_sliding_accumulator(args)
+    }
+
+    fn is_descending(&self) -> Option<bool> {
+        self.0.is_descending()
+    }
+
+    fn order_sensitivity(&self) -> AggregateOrderSensitivity {
+        self.0.order_sensitivity()
+    }
+
+    fn reverse_expr(&self) -> ReversedUDAF {
+        ReversedUDAF::Identical
+    }
+}

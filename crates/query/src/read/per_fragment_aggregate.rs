@@ -1,0 +1,85 @@
+//! Splits an aggregate over one table into a partial aggregate for each fragment and a final aggregate that combines
+//! them.
+//!
+//! Invariant: only row-by-row operators appear between the aggregate and its table, so each partial result depends only
+//! on its fragment.
+
+use super::sites::{final_phase, has_subquery_or_volatile_call, partial_phase};
+use super::{AtollTable, table_of};
+use datafusion::arrow::array::RecordBatch;
+use datafusion::common::Result;
+use datafusion::common::tree_node::{Transformed, TransformedResult as _, TreeNode as _, TreeNodeRecursion};
+use datafusion::datasource::{MemTable, provider_as_source};
+use datafusion::logical_expr::{Aggregate, LogicalPlan, LogicalPlanBuilder};
+use std::sync::Arc;
+
+/// An aggregate that can be computed separately for each fragment.
+pub(crate) struct PerFragmentAggregate {
+    aggregate: Aggregate,
+    /// The partial aggregate over the whole table.
+    pub(crate) partial: LogicalPlan,
+    pub(crate) table: AtollTable,
+}
+
+fn single_scanned_table(plan: &LogicalPlan) -> Option<&AtollTable> {
+    match plan {
+        _ if has_subquery_or_volatile_call(plan) => None,
+        LogicalPlan::TableScan(scan) if scan.fetch.is_none() => table_of(scan),
+        LogicalPlan::Filter(filter) => single_scanned_table(&filter.input),
+        LogicalPlan::Projection(projection) => single_scanned_table(&projection.input),
+        LogicalPlan::SubqueryAlias(alias) => single_scanned_table(&alias.input),
+        _ => None,
+    }
+}
+
+impl PerFragmentAggregate {
+    /// Finds all such aggregates in an optimized plan.
+    pub(crate) fn find_all(plan: &LogicalPlan) -> Result<Vec<PerFragmentAggregate>> {
+        let mut aggregates = vec![];
+        plan.apply(|node| {
+            if let LogicalPlan::Aggregate(aggregate) = node
+                && let Some(table) =
+                    single_scanned_table(&aggregate.input).filter(|_| !has_subquery_or_volatile_call(node))
+                && let Some(partial) = partial_phase(aggregate)?
+            {
+                // Rename the columns, because grouping columns from different relations may have the same name.
+                let columns = partial.schema().columns().into_iter().enumerate();
+                let columns = columns.map(|(column_index, column)| {
+                    datafusion::logical_expr::col(column).alias(format!("c{column_index}"))
+                });
+                let partial = LogicalPlanBuilder::from(partial).project(columns)?.build()?;
+                aggregates.push(PerFragmentAggregate { aggregate: aggregate.clone(), partial, table: table.clone() });
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+        Ok(aggregates)
+    }
+
+    /// Returns the partial aggregate over one fragment.
+    pub(crate) fn partial_for_fragment(&self, fragment_index: usize) -> Result<LogicalPlan> {
+        let mut table = self.table.clone();
+        table.fragments = Some(vec![fragment_index]);
+        let source = provider_as_source(Arc::new(table));
+        let narrowed = self.partial.clone().transform_up(|mut node| {
+            if let LogicalPlan::TableScan(scan) = &mut node {
+                scan.source = source.clone();
+            }
+            Ok(Transformed::yes(node))
+        });
+        narrowed.data()
+    }
+
+    /// Replaces the aggregate in `plan` with one that combines the partial results of all fragments.
+    pub(crate) fn replace(&self, plan: LogicalPlan, partials: Vec<RecordBatch>) -> Result<LogicalPlan> {
+        let schema = partials.first().map_or_else(|| self.partial.schema().inner().clone(), RecordBatch::schema);
+        let rows = provider_as_source(Arc::new(MemTable::try_new(schema, vec![partials])?));
+        let final_aggregate = final_phase(&self.aggregate, LogicalPlanBuilder::scan("partials", rows, None)?.build()?)?;
+        plan.transform_down(|node| match (&node, &final_aggregate) {
+            (LogicalPlan::Aggregate(aggregate), Some(final_aggregate)) if *aggregate == self.aggregate => {
+                Ok(Transformed::new(final_aggregate.clone(), true, TreeNodeRecursion::Jump))
+            }
+            _ => Ok(Transformed::no(node)),
+        })
+        .data()
+    }
+}
