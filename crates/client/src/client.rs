@@ -259,7 +259,7 @@ where
             self.maps.clear();
         }
         let ttl = if map.has_table() { MAX_MAP_TTL } else { MIN_MAP_TTL };
-        self.maps.insert(table.to_owned(), CachedMap { map: map.clone(), fetched_at: Instant::now(), ttl: ttl });
+        self.maps.insert(table.to_owned(), CachedMap { map: map.clone(), fetched_at: Instant::now(), ttl });
         Ok(map)
     }
 

@@ -68,7 +68,7 @@ async fn moves_fragments_with_sql() -> TestResult {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_continue_while_a_replica_is_down() -> TestResult {
     let mut server = Server::start().await?;
-    let database = server.database().await?;
+    let database = server.create_database().await?;
     let fixture = TestServer::new().await?;
     let mut c = fixture.session("atoll").await?;
     let site = format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", server.url(&database));
@@ -96,7 +96,7 @@ async fn writes_continue_while_a_replica_is_down() -> TestResult {
     assert_eq!(c.error_sqlstate("INSERT INTO strict VALUES (1)").await, "08006");
     assert_eq!(c.error_sqlstate("ALTER TABLE t ADD COLUMN x int").await, "55000");
     assert_eq!(c.error_sqlstate("TRUNCATE t").await, "55000");
-    server.start_again().await?;
+    server.restart().await?;
     let states = "SELECT site, state FROM atoll.replicas WHERE table_name = 't' ORDER BY 1";
     wait_for_rows(&mut c, states, &["a serving", "pg serving"]).await?;
     for _ in 0..4 {
@@ -114,7 +114,7 @@ async fn writes_continue_while_a_replica_is_down() -> TestResult {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transaction_block_gets_a_retryable_error() -> TestResult {
     let mut server = Server::start().await?;
-    let database = server.database().await?;
+    let database = server.create_database().await?;
     let fixture = TestServer::new().await?;
     let mut c = fixture.session("atoll").await?;
     c.run(&format!("CREATE SITE pg ENGINE postgres OPTIONS (url '{}')", server.url(&database))).await?;

@@ -36,7 +36,7 @@ impl Database {
             Engine::Postgres => Self::postgres(&["max_prepared_transactions=50"]).await,
             Engine::Maria => {
                 let server = Maria::start().await?;
-                let name = server.database().await.map_err(to_send_error)?;
+                let name = server.create_database().await.map_err(to_send_error)?;
                 Ok(Database { server: Backend::Maria(Box::new(server)), name })
             }
         }
@@ -45,7 +45,7 @@ impl Database {
     /// Starts a PostgreSQL server with the given settings.
     pub async fn postgres(settings: &[&str]) -> TestResult<Self> {
         let server = Server::start_with(settings).await?;
-        let name = server.database().await.map_err(to_send_error)?;
+        let name = server.create_database().await.map_err(to_send_error)?;
         Ok(Database { server: Backend::Postgres(server), name })
     }
 
@@ -66,7 +66,7 @@ impl Database {
     pub async fn restart(&mut self) -> std::io::Result<()> {
         match &mut self.server {
             Backend::Postgres(server) => server.restart().await,
-            Backend::Maria(server) => tokio::task::block_in_place(|| server.server.restart()),
+            Backend::Maria(server) => tokio::task::block_in_place(|| server.server.start_again()),
         }
     }
 
