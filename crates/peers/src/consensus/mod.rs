@@ -15,7 +15,7 @@
 //! | `writes` | batches commands into log entries |
 //! | `commit` | retries a transaction's writes until their outcome is known |
 //! | `members`, `invitation` | add and remove nodes |
-//! | `upkeep` | background maintenance |
+//! | `maintenance` | background maintenance |
 //! | `metadata_site` | exposes the cluster metadata as a [`Site`] |
 //!
 //! Invariants: an acknowledged commit is durable in the log of a majority. A rejected commit never takes effect.
