@@ -31,7 +31,8 @@ fn commit_from_git() -> Option<String> {
     for path in ["HEAD", "reftable"].into_iter().filter_map(git_path).filter(|path| path.exists()) {
         watch(&path);
     }
-    // A packed branch has no file until the next commit creates one, so its directory is watched instead.
+    // A branch whose ref is in `packed-refs` has no file until the next commit creates one, so watch its directory
+    // instead.
     let branch = git(&["symbolic-ref", "--quiet", "HEAD"]).and_then(|branch| git_path(&branch));
     if let Some(path) = branch.as_deref().and_then(|path| path.ancestors().find(|path| path.exists())) {
         watch(path);
@@ -43,7 +44,8 @@ fn watch(path: &Path) {
     println!("cargo::rerun-if-changed={}", path.display());
 }
 
-/// Locates a file of the repository. In a worktree, some are in the main checkout.
+/// Returns the path of a file in the Git directory. For a linked worktree, some of these files are in the main
+/// checkout's Git directory.
 fn git_path(name: &str) -> Option<PathBuf> {
     git(&["rev-parse", "--git-path", name]).map(PathBuf::from)
 }

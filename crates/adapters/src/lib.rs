@@ -1,4 +1,5 @@
-//! Implementations of Atoll's ports: sites, object stores and other services, and the transport between nodes.
+//! Implementations of Atoll's ports, the traits through which it reaches external systems: sites, object stores and
+//! other services, and the transport between nodes.
 //!
 //! Invariant: adapters only translate. They make no decisions that a port's contract leaves open.
 

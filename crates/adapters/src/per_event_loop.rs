@@ -1,9 +1,9 @@
-//! Per-event-loop values.
+//! Values of which each event loop has its own instance.
 //!
-//! Client connections run on dedicated threads, each with its own event loop. A key lookup completes on that thread
-//! alone, as long as it uses no resource that another thread owns. Waking another thread would cost more than the
-//! statement itself. Connections to other nodes therefore exist once per event loop, plus once for all tasks of the
-//! multi-threaded runtime.
+//! Client connections run on dedicated threads, each with its own event loop. A query that looks up a row by key
+//! completes on that thread alone, as long as it uses no resource that another thread owns. Waking another thread would
+//! cost more than the query itself. Connections to other nodes therefore exist once per event loop, plus once for all
+//! tasks of the multi-threaded runtime.
 
 use parking_lot::RwLock;
 use std::sync::Arc;

@@ -108,7 +108,8 @@ impl Init<'_> {
         }
     }
 
-    /// Surveys the nodes and acts on the result. `None` means that the next survey will show a cluster.
+    /// Queries the state of the nodes in the join list, and asks one to found a cluster if none exists. Returns `None`
+    /// if that node accepted the request, so that the next step will find the cluster.
     async fn step(&mut self) -> Result<Option<Outcome>> {
         let survey = Survey::take(self.transport, self.join).await;
         if let Some((cluster, address)) = survey.cluster() {
@@ -117,7 +118,8 @@ impl Init<'_> {
                 None => Ok(Some(Outcome::Exists(cluster, address.to_owned()))),
             };
         }
-        // This is also reached if the founder has crashed before it stored anything.
+        // No cluster exists. This is also the case if the founding node accepted an earlier request but crashed before
+        // it stored anything.
         let (_, address) = survey.founder()?;
         match request_cluster_creation(self.transport, address).await? {
             Some((cluster, member)) => Ok(Some(Outcome::Exists(cluster, member))),

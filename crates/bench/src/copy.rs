@@ -1,4 +1,4 @@
-//! Benchmarks COPY of the demo's reads into both servers.
+//! Benchmarks COPY of the demo's `reads` table into Atoll and PostgreSQL.
 
 use std::time::{Duration, Instant};
 

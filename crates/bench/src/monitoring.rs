@@ -1,4 +1,4 @@
-//! Measures the overhead of monitoring: statement statistics, a metrics scrape every second, and an open console.
+//! Measures the overhead of monitoring: statement statistics, a metrics scrape every second, and an open web console.
 //!
 //! Invariant: the compared value is the server's CPU time per `pgbench -S` statement, measured in alternating rounds.
 

@@ -61,10 +61,11 @@ impl<'a> Layout<'a> {
     }
 }
 
-/// Returns DDL that stores all rows of a branch at one site, and spreads the branches evenly over `sites`.
+/// Returns DDL that stores all rows of one TPC-B bank branch at one site, and spreads the bank branches evenly over
+/// `sites`.
 pub fn tables_by_branch(sites: &[&str], scale: u32) -> Vec<String> {
     let [branches, tellers, history] = OTHER_TABLES;
-    // Each table, its partitioning column, and the number of values of that column per branch.
+    // Each table, its partitioning column, and the number of values of that column per bank branch.
     let columns =
         [(ACCOUNTS_TABLE, "aid", ACCOUNTS), (branches, "bid", 1), (tellers, "tid", TELLERS), (history, "bid", 1)];
     let split = |(statement, column, values_per_branch): (&str, &str, u32)| {

@@ -234,7 +234,8 @@ impl Drop for Process {
 pub fn process_cpu_seconds(process: Option<u32>) -> f64 {
     let read_ticks = || {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", process?)).ok()?;
-        // The fields after the name include user and system time, in hundredths of a second.
+        // The fields of `/proc/PID/stat` that follow the process name include user and system time, in hundredths of a
+        // second.
         let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
         ticks.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()
     };

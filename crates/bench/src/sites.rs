@@ -1,7 +1,7 @@
 //! Benchmarks Atoll over two PostgreSQL servers, compared with one server alone and with `postgres_fdw` over both.
 //!
-//! Invariant: all variants read the same tables, which Atoll has adopted. The servers use default settings, except that
-//! prepared transactions are enabled for two-phase commit.
+//! Invariant: all variants read the same PostgreSQL tables, which Atoll uses in place as fragments (it adopts them).
+//! The servers use default settings, except that prepared transactions are enabled for two-phase commit.
 
 use std::time::Instant;
 

@@ -2,8 +2,8 @@
 //! how many transactions write at both sites.
 //!
 //! pgbench's script ("TPC-B (sort of)") picks any account, so with the accounts at two sites, at least half of the
-//! transactions write at both. In standard TPC-B, 85% of the accounts belong to the transaction's branch. With the
-//! tables split by branch, about one transaction in 12 writes at both.
+//! transactions write at both. In standard TPC-B, 85% of the transactions use an account of the teller's own bank
+//! branch. With the tables split by bank branch, about one transaction in 12 writes at both sites.
 
 use super::BenchError;
 use super::pgbench::{self, Layout, Options, TPC_B, fill_tables, tables_by_branch};

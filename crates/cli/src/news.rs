@@ -58,7 +58,7 @@ pub enum Table {
 }
 
 impl Table {
-    /// All tables in load order. Reads are colocated with their users, so users come first.
+    /// All tables in load order. Rows of `reads` are colocated with their users, so `users` comes first.
     pub const ALL: [Self; 3] = [Self::Users, Self::Articles, Self::Reads];
 
     /// Returns the table name.

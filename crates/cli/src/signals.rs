@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Signals within this interval count as one request. A shell signals a whole process group, and a member of the group
-/// may forward the signal.
+/// Signals within this interval count as one stop request. Duplicates occur because a shell signals a whole process
+/// group, and a member of the group may also forward the signal.
 const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_secs(1);
 
 /// The signals that stop a server.

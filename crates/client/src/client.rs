@@ -1,7 +1,8 @@
 //! The client: one logical session across all nodes.
 //!
 //! Invariants: all attempts of a write to a leaderless table use the same request ID. Any other write is not retried
-//! once it may have been applied. The session clock is sent with every statement, on any node.
+//! once it may have been applied. The session clock, which records what the session has read from and written to
+//! leaderless tables, is sent with every statement, on any node.
 
 use crate::connection::{Attempt, Connection, Settings};
 use crate::map::RoutingMap;
@@ -23,7 +24,8 @@ const MAX_MAPS: usize = 1024;
 /// every time, because such a statement is forwarded even when the map is current.
 const MIN_MAP_TTL: Duration = Duration::from_millis(500);
 
-/// Maximum age of a cached map. Periodic refreshes discover added replicas, which cause no forwarding notice.
+/// Maximum age of a cached map. Periodic refreshes are needed to discover added replicas, because no node reports a
+/// forwarded statement in that case.
 const MAX_MAP_TTL: Duration = Duration::from_secs(60);
 
 /// Delay between attempts, once every node has been tried.
@@ -222,7 +224,8 @@ where
             }
             let already_applied = Written { count: None, rows: vec![], achieved: None };
             let error = match result {
-                // A retry that changes no rows does not check the request ID, so an earlier attempt may have succeeded.
+                // The node does not check the request ID if the statement changes no rows. A retry that changes none
+                // may therefore follow an earlier attempt that succeeded.
                 Ok((_, 0)) if is_in_doubt => return Ok(already_applied),
                 Ok((rows, count)) => {
                     self.statistics.answered[node_index] += 1;

@@ -1,8 +1,9 @@
 //! A driver for Atoll, built on `tokio-postgres`. It routes each statement to a node that stores its rows, and fails
 //! over to another node on error.
 //!
-//! Invariant: the routing map only saves a network hop. Every node can run every statement, so a stale or missing map
-//! adds latency but never changes a result. A write is retried only if it cannot be applied twice.
+//! Invariant: the routing map, the client's cached copy of a table's placement, only saves a network hop. Every node
+//! can run every statement, so a stale or missing map adds latency but never changes a result. A write is retried only
+//! if it cannot be applied twice.
 //!
 //! ```no_run
 //! use atoll_client::tokio_postgres::{Config, NoTls};

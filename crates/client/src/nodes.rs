@@ -80,8 +80,9 @@ impl<T> Nodes<T> {
     }
 
     /// Chooses a node and returns its index. Prefers nodes without a recent failure, then the node that failed longest
-    /// ago. Among equally ranked nodes, prefers one of `owners`. If `balance` is true, ties are spread evenly.
-    /// Otherwise the first owner wins, so that writes to a row go to one replica and do not conflict.
+    /// ago. Among equally ranked nodes, prefers one of `owners`, the nodes that store the statement's rows. If
+    /// `balance` is true, ties are spread evenly. Otherwise the first owner wins, so that writes to a row go to one
+    /// replica and do not conflict.
     pub(crate) fn choose(&mut self, owners: &[NodeId], balance: bool) -> usize {
         let rank = |node: &Node| {
             let owner_rank = match node.id {

@@ -1,7 +1,7 @@
 //! Validates the statements passed to the driver.
 //!
-//! Invariant: no accepted statement leaves state in its connection. After a BEGIN, for example, later writes on that
-//! node would be acknowledged but never committed.
+//! Invariant: no accepted statement leaves state in its connection. If BEGIN were accepted, for example, later writes
+//! on that node would be acknowledged but never committed.
 
 use crate::Error;
 

@@ -1,9 +1,9 @@
 //! A bank workload: accounts on several sites, clients that transfer money between them, and the invariants to check.
 //!
-//! A transfer updates two accounts, usually on different sites, appends to the journal, and advances the client's row
-//! in `marks`, which is replicated to every site. Each client records which transfers were acknowledged. After a crash,
-//! the audit checks that no acknowledged transfer is missing, no uncommitted one is present, and none is partially
-//! applied.
+//! A transfer updates two accounts, usually on different sites, and adds a row to the table `journal`. It also stores
+//! its ID as the client's latest transfer in the table `marks`, which is replicated to every site. Each client records
+//! which transfers were acknowledged. After a crash, the audit checks that no acknowledged transfer is missing, no
+//! uncommitted one is present, and none is partially applied.
 
 use crate::cluster::Cluster;
 use crate::rng::Rng;

@@ -85,7 +85,7 @@ pub fn same_rows(kinds: &[ColumnKind], a: &[String], b: &[String], ordered: bool
     }
     let (mut a, mut b) = (a.to_vec(), b.to_vec());
     if !ordered {
-        // Sort by the exact columns first, so that a rounding difference cannot change the order.
+        // Sort by the columns that are compared exactly first, so that a rounding difference cannot change the order.
         let key = |row: &String| {
             let values: Vec<&str> = row.split(" | ").collect();
             let (real, exact): (Vec<_>, Vec<_>) =

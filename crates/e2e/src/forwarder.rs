@@ -162,7 +162,8 @@ impl Forwarder {
     fn forward(&self, mut from: &TcpStream, mut to: &TcpStream, is_request: bool) -> io::Result<()> {
         let mut chunk = vec![0; 64 * 1024];
         loop {
-            // Clients send a short message in one write, so it arrives in one read.
+            // Patterns are matched within one read. This suffices because clients send a short message in one write, so
+            // it arrives in one read.
             let data = match from.read(&mut chunk)? {
                 0 => return Ok(()),
                 length => &chunk[..length],

@@ -57,7 +57,8 @@ struct SearchState {
     value: i64,
     /// The indexes of the calls that can take effect next.
     candidates: Vec<usize>,
-    /// The index of the first call that must wait for one of the candidate calls.
+    /// The index of the first call that is not a candidate yet, because it was invoked after one of the candidates
+    /// completed.
     next: usize,
 }
 

@@ -144,7 +144,7 @@ impl Host {
         let send = |signal: &str, pids: &[u32]| {
             Command::new("kill").arg(signal).args(pids.iter().map(u32::to_string)).stderr(Stdio::null()).status()
         };
-        // Stop the parent first so that it forks no more children.
+        // Suspend the parent first so that it forks no more children.
         send("-STOP", &[main_pid])?;
         send(signal, &[children(main_pid)?, vec![main_pid]].concat()).map(drop)
     }
@@ -173,7 +173,8 @@ impl Host {
                 Host::MariaDb(server) => server.start_again(),
                 Host::PostgreSql(server) => server.start_again(),
             };
-            // PostgreSQL does not start while a killed process is still attached to its shared memory.
+            // Retry on failure, because PostgreSQL does not start while a killed process is still attached to its
+            // shared memory.
             if started.is_ok() || Instant::now() > deadline {
                 return started;
             }
@@ -186,7 +187,7 @@ fn children(parent: u32) -> io::Result<Vec<u32>> {
     let child = |entry: std::fs::DirEntry| {
         let id = entry.file_name().to_str()?.parse().ok()?;
         let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
-        // The command name is followed by the state and the parent's ID.
+        // In `/proc/PID/stat`, the command name is followed by the state and the parent's ID.
         (stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse() == Ok(parent)).then_some(id)
     };
     Ok(std::fs::read_dir("/proc")?.flatten().filter_map(child).collect())

@@ -74,7 +74,8 @@ impl Network {
     /// `PermissionDenied` if this user may not create namespaces.
     pub fn new() -> io::Result<Self> {
         let router = NetNamespace::new()?;
-        // This file applies to the namespace of the thread that opens it.
+        // Enable IP forwarding from inside the router's namespace, because this file applies to the namespace of the
+        // thread that opens it.
         router.run_inside(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??;
         Ok(Network { router })
     }

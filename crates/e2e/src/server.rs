@@ -560,7 +560,7 @@ impl Server for Atoll {
 pub fn atoll_command() -> io::Result<Command> {
     let program = match std::env::var_os("ATOLL_TEST_BIN") {
         Some(program) => PathBuf::from(program),
-        // target/PROFILE/deps/TEST
+        // The test executable is `target/PROFILE/deps/TEST`, and the binary is in `target/PROFILE`.
         None => std::env::current_exe()?.ancestors().nth(2).map(|d| d.join("atoll")).unwrap_or_default(),
     };
     command_of(program)

@@ -143,8 +143,8 @@ fn query_number(client: &mut Client, sql: &str) -> Result<i64, Error> {
     Ok(client.query(sql)?.scalar().and_then(|text| text.parse().ok()).unwrap_or(i64::MIN))
 }
 
-/// The table `registers`, used to check linearizability. Only a few rows are in use at a time, and they are rotated
-/// because many unknown outcomes on one key make the check slow.
+/// The table `registers`, used to check linearizability. Each row is one register. Only a few rows are in use at a
+/// time, and the clients regularly move on to new rows, because many unknown outcomes on one key make the check slow.
 #[derive(Debug)]
 pub struct Registers {
     start: Instant,

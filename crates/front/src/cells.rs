@@ -105,7 +105,7 @@ pub(crate) enum Column {
     List(ListArray, Box<Column>),
 }
 
-/// Returns the common physical type to which an uncommon one is cast.
+/// Returns the physical type to which an array is cast if [`Column`] has no variant for its type.
 fn common_type(ty: &DataType) -> Option<DataType> {
     Some(match ty {
         DataType::Int8 | DataType::UInt8 => DataType::Int16,

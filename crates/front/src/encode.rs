@@ -153,7 +153,7 @@ fn write_numeric(v: i128, scale: i8, out: &mut Vec<u8>) {
     } else {
         (i16::from(scale.unsigned_abs()) % 4, i16::from(scale.unsigned_abs()) / 4 - 1)
     };
-    // The first (least significant) group takes 4 - pad digits, shifted up by pad.
+    // The first (least significant) group takes `4 - pad` digits, followed by `pad` zeros.
     while magnitude > 0 && count < groups.len() {
         let factor = 10u128.pow(pad.unsigned_abs().into());
         let take = 10_000 / factor;

@@ -36,7 +36,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// The interval at which histograms are compacted. Otherwise they would grow with every statement.
+/// The interval at which the metrics histograms are compacted. Otherwise they would grow with every statement.
 const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A handle to the running listeners.

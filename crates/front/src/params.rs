@@ -31,10 +31,10 @@ pub(crate) fn is_unsupported_oid(oid: u32) -> bool {
     !matches!(oid, 0 | 142 | 705) && declared_type(oid).is_none()
 }
 
-/// The scale used to decode a `decode_numeric` that has no declared scale.
+/// The scale used to decode a `numeric` that has no declared scale.
 #[derive(Clone, Copy)]
 enum Scale {
-    /// The scale that an unconstrained `decode_numeric` column stores.
+    /// The scale that an unconstrained `numeric` column stores.
     Stored,
     /// The scale needed to preserve all digits.
     Exact,
@@ -174,7 +174,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Decodes a binary `decode_numeric` from base-10000 digits to the scale of the type.
+/// Decodes a binary `numeric` from base-10000 digits to the scale of the type.
 fn decode_numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -> Result<(i128, i8)> {
     let mut fields = Fields { ty, rest: bytes };
     let digits = usize::try_from(fields.i16()?).map_err(|_| invalid_binary(ty))?;

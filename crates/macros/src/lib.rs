@@ -65,7 +65,7 @@ fn box_method(signature: &mut Signature, body: Option<&mut Block>) {
     let statements = std::mem::take(&mut body.stmts);
     *body = parse_quote!({
         ::std::boxed::Box::pin(async move {
-            // Fixes the block's result type first, so that `?` and coercions work as in a function.
+            // Pins down the block's result type first, so that `?` and coercions work as in a function.
             if let ::core::option::Option::Some(never) = ::core::option::Option::None::<#output> {
                 #[allow(unreachable_code)]
                 return never;

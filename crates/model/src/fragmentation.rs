@@ -64,7 +64,8 @@ pub enum FragmentBounds {
     Derived(FragmentId),
     /// Rows that belong to no other fragment.
     Default,
-    /// A subset of the rows of one *salted* key. The fragment whose bounds contain the key stores none of its rows.
+    /// A subset of the rows of one *salted* key, which is a key whose rows are spread over several fragments (buckets).
+    /// The ordinary fragment whose bounds contain the key stores none of the key's rows.
     Bucket {
         /// The values of the fragmentation key.
         key: Vec<Value>,
@@ -150,8 +151,9 @@ impl Table {
         positions
     }
 
-    /// Returns the fragment for the values at [`Table::placement_positions`]. Returns `None` if no fragment accepts them,
-    /// or if the fragment depends on the parent row.
+    /// Returns the position of a row's fragment, given the row's values in the columns at
+    /// [`Table::placement_positions`]. Returns `None` if no fragment accepts the values, or if the fragment depends on
+    /// the parent row.
     pub fn place_key(&self, values: &[&Value]) -> Option<usize> {
         let width = if self.fragments.are_salted() { self.fragmentation_positions().len() } else { values.len() };
         let (key, row_key) = values.split_at_checked(width)?;

@@ -1,7 +1,7 @@
 //! SQL values and rows.
 //!
-//! Invariant: a row holds one value per *live* column of its table, in column order. Each value is `Null` or has the
-//! column's type.
+//! Invariant: a row holds one value per *live* (not dropped) column of its table, in column order. Each value is `Null`
+//! or has the column's type.
 
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;

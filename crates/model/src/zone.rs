@@ -1,7 +1,7 @@
 //! Time zones, together with a session's date style.
 //!
-//! Invariant: every SQL timestamp has an offset, according to the built-in time zone database. Past the last year that
-//! the database supports, the rules repeat with the 400-year Gregorian cycle.
+//! Invariant: the built-in time zone database yields a UTC offset for every SQL timestamp. Past the last year that the
+//! database supports, the rules repeat with the 400-year Gregorian cycle.
 
 use crate::text::{DateForm, DateOrder, DateStyle};
 use crate::{Error, ErrorKind, Result};
@@ -91,8 +91,8 @@ impl Zone {
         }
     }
 
-    /// Parses the operand of `AT TIME ZONE`: an abbreviation, or a name as in [`Zone::parse_setting`]. Offsets follow POSIX,
-    /// so `+02` is west of Greenwich.
+    /// Parses the operand of `AT TIME ZONE`: an abbreviation, or a name as in [`Zone::parse_setting`]. Offsets follow
+    /// POSIX, so `+02` is west of Greenwich.
     ///
     /// # Errors
     /// 22023.

@@ -64,7 +64,8 @@ impl CatalogManager {
     /// Acquires the exclusive catalog lock, and skips the object IDs that other nodes have used in the meantime.
     ///
     /// # Errors
-    /// `CoordinatorChanged` if the term has ended, or `CannotConnectNow` in minority mode.
+    /// `CoordinatorChanged` if the term has ended, or `CannotConnectNow` in minority mode (while this node runs without
+    /// a majority of the cluster).
     pub(crate) async fn lock(&self) -> Result<CatalogLockGuard> {
         self.role.check_majority()?;
         let local_guard = self.local_lock.clone().lock_owned().await;
@@ -102,7 +103,8 @@ impl CatalogManager {
         let pending_sites =
             self.purges.lock().iter().filter(|p| p.purge.1 == fragment).map(|p| p.purge.0).collect::<Vec<_>>();
         let catalog = self.current.load();
-        // Compare the underlying sites, because a group's replicas are stored on its members.
+        // Compare the sites that store the data, because the replicas of a replica group are stored on the group's
+        // member sites.
         pending_sites
             .into_iter()
             .any(|other| catalog.storage_sites(other).iter().any(|store| catalog.storage_sites(site).contains(store)))

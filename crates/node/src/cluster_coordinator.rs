@@ -56,7 +56,7 @@ struct CoordinatorState {
 
 /// The connection to a member of the term.
 struct MemberConnection {
-    /// The writer ID under which the member commits to the replicated metadata.
+    /// The ID under which the member commits to the replicated metadata. Fencing this ID rejects its further commits.
     writer: u64,
     /// Outgoing messages: a few for each lock and each view change.
     sender: UnboundedSender<CoordinatorMessage>,

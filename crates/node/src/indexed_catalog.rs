@@ -10,15 +10,16 @@ pub(crate) struct IndexedCatalog {
     pub(crate) catalog: Arc<Catalog>,
     /// For each parent table, the tables to check when one of its rows is deleted or updated.
     children: HashMap<RelationId, Dependents>,
-    /// Foreign keys whose referencing rows are co-located with the referenced rows, as a table and a position in its
-    /// `foreign_keys`.
+    /// Foreign keys whose referencing rows are co-located with the referenced rows. Each is identified by its table and
+    /// its position in that table's `foreign_keys`.
     co_located_keys: HashSet<(RelationId, usize)>,
 }
 
 /// The tables that depend on the rows of a parent table.
 #[derive(Default, PartialEq, Eq)]
 pub(crate) struct Dependents {
-    /// Referencing foreign keys, as a table and a position in its `foreign_keys`.
+    /// The foreign keys that reference the parent. Each is identified by its table and its position in that table's
+    /// `foreign_keys`.
     pub(crate) references: Vec<(RelationId, usize)>,
     /// Tables whose rows are stored with the parent's rows and move with them.
     pub(crate) derived: Vec<RelationId>,

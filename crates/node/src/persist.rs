@@ -14,7 +14,8 @@ pub(crate) const CATALOG: &[u8] = b"catalog";
 pub(crate) const PURGES: &[u8] = b"purges";
 pub(crate) const INCARNATION_COUNTER: &[u8] = b"starts";
 pub(crate) const CLUSTER: &[u8] = b"cluster";
-/// Key of the cluster membership marker. It is stored only locally, with the embedded sites.
+/// Key of the flag that marks a data directory as belonging to a cluster node. It is stored only locally, with the
+/// embedded sites.
 pub(crate) const MEMBER: &[u8] = b"member";
 /// Key prefix of commit decisions.
 pub(crate) const DECISIONS: &[u8] = b"decision/";
@@ -41,7 +42,7 @@ pub(crate) fn checkpoint_key(site: SiteId, fragment: FragmentId) -> Vec<u8> {
     [CHECKPOINTS, format!("{fragment}/{site}").as_bytes()].concat()
 }
 
-/// Returns the key of a replica group's roster.
+/// Returns the key of a replica group's roster, the stored record of its members and quorum configuration.
 pub(crate) fn roster_key(group: SiteId) -> Vec<u8> {
     format!("group/{group}").into_bytes()
 }

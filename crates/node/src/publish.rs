@@ -66,8 +66,8 @@ pub(crate) fn notify_observers(node: &NodeContext) {
     }
 }
 
-/// Passes the catalog to the replicator, except in minority mode. The minority catalog hides unserved fragments, and
-/// replication needs the real one.
+/// Passes the catalog to the replicator of leaderless tables, unless the node is running without a majority (minority
+/// mode). The catalog used in that mode hides the fragments that are not served, and replication needs the real one.
 fn update_replicator(node: &NodeContext, catalog: &Arc<Catalog>) {
     if let Some(replicator) = node.replicator.as_ref().filter(|_| node.role.minority.is_none()) {
         replicator.apply_catalog(catalog);

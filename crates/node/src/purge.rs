@@ -1,7 +1,7 @@
 //! Purges the rows of replicas that are no longer in the catalog, once no transaction can read them.
 //!
-//! Invariant: a replica stays in the durable list from the commit that drops it until its rows are deleted, so a crash
-//! leaks nothing. IDs are never reused, so purging twice is harmless.
+//! Invariant: a replica stays in the durable purge list from the commit that drops it until its rows are deleted, so a
+//! crash leaks nothing. IDs are never reused, so purging twice is harmless.
 
 use crate::catalog::PendingPurge;
 use crate::context::NodeContext;
@@ -24,8 +24,8 @@ pub(crate) async fn run(node: Weak<NodeContext>) {
         match purge_ready(&node).await {
             // The next coordinator reloads the list.
             Err(error) if error.kind() == CoordinatorChanged => {}
-            // Log only at debug level. Statements that use the site already report that it is down, and a node that is
-            // starting or stopping is expected.
+            // Log only at debug level. Statements that use the site already report that it is down, and it is normal
+            // for a node to be starting or stopping.
             Err(error) if matches!(error.kind(), SiteUnavailable | CannotConnectNow | AdminShutdown) => {
                 tracing::debug!(%error, "purge of dropped fragments is waiting for a site or node");
             }

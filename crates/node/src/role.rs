@@ -1,4 +1,5 @@
-//! The role of a node: standalone server, cluster coordinator, follower, or a node in minority mode.
+//! The role of a node: standalone server, cluster coordinator, follower, or a node in minority mode, which cannot reach
+//! a majority of the cluster and serves only local data.
 //!
 //! Invariant: the role never changes. A new term starts a new [`Node`](crate::Node).
 

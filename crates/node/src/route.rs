@@ -16,8 +16,8 @@ static NO_REPLICAS: BTreeMap<SiteId, PendingReplica> = BTreeMap::new();
 pub(crate) struct Route<'a> {
     /// Any one of these can serve a read.
     pub(crate) reads: &'a [SiteId],
-    /// Rows are locked on each of these, in this order. The locks and unique index entries of the first represent all
-    /// replicas.
+    /// Rows are locked on each of these, in this order. The row locks and unique index entries on the first replica are
+    /// authoritative for all replicas.
     pub(crate) locks: &'a [SiteId],
     /// Changes are applied to each of these, and the commit waits for all of them.
     pub(crate) writes: &'a [SiteId],
@@ -66,7 +66,7 @@ pub(crate) fn of_fragment(table: &Table, fragment_index: usize) -> Result<Route<
     Route::for_fragment(table, fragment_index).ok_or_else(|| missing_fragment_error(table, fragment_index))
 }
 
-/// Returns the replica whose locks and unique index entries represent all replicas of the fragment.
+/// Returns the replica whose row locks and unique index entries are authoritative for all replicas of the fragment.
 pub(crate) fn first_replica(table: &Arc<Table>, fragment_index: usize) -> Result<Replica> {
     let site = of_fragment(table, fragment_index)?
         .locks

@@ -1,10 +1,10 @@
-//! Sequences, whose values are leased durably ahead of use.
+//! Sequences. Values are durably reserved in blocks, called *leases*, before they are used.
 //!
 //! Invariant: a value is returned only after a later position is on disk, so no value is returned twice, even after a
 //! crash. As in PostgreSQL, a crash leaves a gap of at most one lease.
 //!
-//! A sequence whose CREATE is not committed yet needs no lease, because its values are lost together with it. Its
-//! position is written in that commit.
+//! A sequence whose CREATE is not committed yet needs no lease, because a crash discards the sequence together with its
+//! values. Its position is written when the CREATE commits.
 
 use crate::persist;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Sequence};
@@ -96,8 +96,8 @@ impl Sequences {
         self.counters.write().remove(&sequence);
     }
 
-    /// Returns true if this process has a counter for the sequence. On a node other than the coordinator, that means
-    /// that its creation is not committed yet.
+    /// Returns true if this process has a counter for the sequence. A node other than the coordinator has one only
+    /// while the sequence's creation is uncommitted.
     pub(crate) fn has_counter(&self, sequence: RelationId) -> bool {
         self.counters.read().contains_key(&sequence)
     }

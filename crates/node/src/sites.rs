@@ -68,8 +68,8 @@ pub trait Environment: Send + Sync {
         None
     }
 
-    /// Returns the state with which to run in minority mode, if the node cannot reach a majority. The node then acts as
-    /// the coordinator of a single-node term and accesses only its local sites.
+    /// Returns the state with which to run in minority mode, which a node enters if it cannot reach a majority. The
+    /// node then acts as the coordinator of a single-node term and accesses only its local sites.
     fn minority_state(&self) -> Option<MinorityState> {
         None
     }
@@ -175,8 +175,9 @@ impl Sites {
         .await;
     }
 
-    /// Notifies all nodes that have sites, except `failed_node`, of the ended incarnations. This includes nodes that
-    /// are not members of the term. An unreachable node is notified before this node uses it again.
+    /// Notifies all nodes that have sites, except `failed_node`, of the incarnations that have ended, so that they
+    /// reject further requests from them. This includes nodes that are not members of the term. An unreachable node is
+    /// notified before this node uses it again.
     pub(crate) async fn fence_nodes(&self, target: FenceTarget, failed_node: NodeId) {
         let node_and_site =
             |open: &OpenSite| Some((open.definition.node().filter(|node| *node != failed_node)?, open.site.clone()));
@@ -352,7 +353,8 @@ impl Sites {
         }
     }
 
-    /// Stops the groups cleanly, after storing their members' watermarks.
+    /// Stops the replica groups cleanly, after storing each member's watermark: the last committed log position that it
+    /// acknowledged.
     pub(crate) async fn close_groups(&self) {
         let groups = self.groups();
         join_all(groups.values().map(|group| group.record_watermarks())).await;

@@ -25,8 +25,8 @@ pub(crate) struct StartupState {
 }
 
 impl StartupState {
-    /// Returns the startup state for minority mode. The node reuses its last incarnation number, and so continues that
-    /// incarnation's row IDs.
+    /// Returns the startup state for minority mode, in which a node that cannot reach a majority serves only local
+    /// data. The node reuses its last incarnation number, and so continues that incarnation's row IDs.
     pub(crate) fn in_minority(state: &MinorityState) -> StartupState {
         let (cluster, me) = (state.cluster, state.me);
         let recovered =

@@ -24,8 +24,8 @@ use tokio::sync::oneshot;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The timeout for a request to create a cluster. Allows for one status survey at the node that receives the request
-/// and another at the founder.
+/// The timeout for a request to create a cluster. It allows for two rounds of status requests: one by the node that
+/// receives the request, and another by the founder.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize)]
@@ -47,8 +47,8 @@ pub(crate) struct Status {
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum State {
-    /// The node belongs to no cluster but is not waiting for `atoll init`: it is starting, creating a cluster, or a
-    /// spare.
+    /// The node belongs to no cluster but is not waiting for `atoll init`: it is starting, is creating a cluster, or is
+    /// a spare that waits for `ADD NODE`.
     Busy,
     /// The node has no consensus state, and waits for `atoll init`.
     Blank,
@@ -104,7 +104,8 @@ impl Survey {
             if status.state != State::Blank {
                 return Err(not_waiting_error(status.node, address));
             }
-            // Two addresses may also resolve to one process, which could hide a node that has data.
+            // Two addresses that report the same ID may also resolve to one process. The node that one of them was
+            // meant to reach would then go unchecked, and it may have data.
             if let Some(other) = nodes.insert(status.node, address.as_str()) {
                 let message = format!("both {other} and {address} respond as node {}", status.node);
                 return Err(Error::new(ErrorKind::DuplicateObject, message)

@@ -1,14 +1,14 @@
 //! The components that join several nodes into one cluster: membership, a replicated state machine and coordinator
 //! election.
 //!
-//! | module | purpose |
-//! |---|---|
-//! | [`consensus`] | replicates shared state with Raft: the catalog, commit decisions, sequence positions, the member list and the coordinator's register |
-//! | [`bootstrap`] | creates a cluster on request, if all nodes of a join list are blank |
-//! | [`membership`] | drives [`atoll_protocol::membership`]: tracks the nodes and their liveness |
-//! | [`marks`] | drives [`atoll_protocol::marks`]: detects a store that is empty or older than the cluster's record of it |
-//! | [`coordinator`] | drives [`atoll_protocol::election`]: elects the cluster coordinator for each epoch |
-//! | [`timestamps`] | drives [`atoll_protocol::timestamp`]: issues unique timestamps in real-time order |
+//! - [`consensus`] replicates shared state with Raft: the catalog, commit decisions, sequence positions, the member
+//!   list and the register that names the coordinator.
+//! - [`bootstrap`] creates a cluster on request, if no node in a join list has consensus state.
+//! - [`membership`] drives [`atoll_protocol::membership`]. It tracks the nodes and their liveness.
+//! - [`marks`] drives [`atoll_protocol::marks`]. It detects a store that is empty or older than the cluster's record of
+//!   it.
+//! - [`coordinator`] drives [`atoll_protocol::election`]. It elects the cluster coordinator for each epoch.
+//! - [`timestamps`] drives [`atoll_protocol::timestamp`]. It issues unique timestamps in real-time order.
 //!
 //! Nodes communicate only through [`atoll_ports::transport`].
 //!

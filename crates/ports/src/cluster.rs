@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The identity of a data directory, which distinguishes it from copies of it.
+/// The identity of a data directory, which distinguishes the directory from its copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DataDirectory {
     /// An ID that differs between directories in concurrent use. It changes when the machine restarts.
@@ -26,7 +26,8 @@ pub struct DataDirectory {
 
 /// The node, as the query layer sees it.
 ///
-/// The services belong to the current term. Request one for each operation instead of storing it.
+/// The services that its methods return belong to the current term. Request a service again for each operation instead
+/// of storing it.
 pub trait Cluster: Send + Sync {
     /// Returns the latest committed catalog.
     fn catalog(&self) -> Arc<Catalog>;
@@ -91,7 +92,7 @@ pub struct NodeInfo {
     pub round_trip: Option<Duration>,
     /// The time since the node started.
     pub uptime: Duration,
-    /// The number of its incarnations that ended without a clean shutdown.
+    /// The number of the node's incarnations that ended without a clean shutdown.
     pub crashes: u32,
 }
 

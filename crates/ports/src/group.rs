@@ -1,4 +1,6 @@
 //! Status information about replica groups.
+//!
+//! A group's *driver* is the component that appends commits to the group's log and replicates them to the members.
 
 use atoll_model::{FragmentId, SiteId};
 use serde::{Deserialize, Serialize};

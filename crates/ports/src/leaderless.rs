@@ -1,6 +1,9 @@
 //! Interfaces for leaderless tables: access to the local replicas ([`LeaderlessStore`]), and the state exposed to
 //! sessions and system views.
 //!
+//! A *transfer* is a stream of changes from one replica to another. A *stand-in* is a site that stores writes for a
+//! replica that is down (hinted handoff).
+//!
 //! Transactions write to these replicas through [`crate::site`], as they do for other tables.
 
 use crate::site::Replica;
@@ -31,7 +34,8 @@ pub trait LeaderlessStore: Send + Sync {
     /// Returns a replica's progress and the timestamp at which it was read.
     fn progress(&self, replica: &Replica) -> Result<(ReplicaProgress, u64)>;
 
-    /// Returns true if the given clock covers a commit that originated on this replica but that the replica has lost.
+    /// Returns true if this replica has lost one of its own commits that a peer has received, according to
+    /// `peer_clock`.
     fn has_lost(&self, replica: &Replica, peer_clock: &Clock) -> Result<bool>;
 
     /// Starts a transfer from a replica. Returns `None` if the requester needs data that has been purged here and must
@@ -54,18 +58,19 @@ pub trait LeaderlessStore: Send + Sync {
     /// Marks a replica as invalid.
     async fn mark_invalid(&self, replica: &Replica) -> Result<()>;
 
-    /// Marks a replica as invalid and empties it, for a backfill from a replica with the clock `source`. Writes that
-    /// only this replica had become lost updates.
+    /// Marks a replica as invalid and empties it, to prepare for a backfill from a replica whose clock is `source`.
+    /// Writes that only this replica had are recorded as lost updates.
     async fn clear(&self, replica: &Replica, source: &Clock) -> Result<()>;
 
     /// Deletes all data of a stand-in.
     async fn discard(&self, replica: &Replica) -> Result<()>;
 
-    /// Records the rows loaded by a split or merge, if any, in the replica's clock. Returns false if the caller should
-    /// retry later.
+    /// If a split or merge loaded rows into the replica, records that in the replica's clock. Returns false if the
+    /// caller should retry later.
     async fn register_base_rows(&self, replica: &Replica) -> Result<bool>;
 
-    /// Returns true if a stale replica has local writes that it can preserve by catching up from `source`.
+    /// Returns true if a stale replica has local writes that `source` lacks, and can keep them by catching up from
+    /// `source` instead of being emptied.
     fn can_resume(&self, replica: &Replica, source: &ReplicaProgress) -> Result<bool>;
 
     /// Marks a stale replica as valid after it has caught up without being emptied. See
@@ -78,11 +83,12 @@ pub trait LeaderlessStore: Send + Sync {
     /// Declares an invalid replica complete with the rows that it has.
     async fn accept_loss(&self, replica: &Replica) -> Result<()>;
 
-    /// Returns the next batch of a replica's request records after the key `after`, which is initially empty. Returns
-    /// an empty batch at the end.
+    /// Returns the next batch of a replica's records of executed requests, starting after the key `after`. Pass an
+    /// empty key for the first batch. Returns an empty batch at the end.
     fn requests(&self, replica: &Replica, after: &[u8]) -> Result<Vec<RequestRecord>>;
 
-    /// Durably stores the request records of a source fragment in a replica of its target fragment.
+    /// Durably stores the request records of a fragment that is being split or merged in a replica of a fragment that
+    /// replaces it.
     async fn import_requests(&self, replica: &Replica, records: &[RequestRecord]) -> Result<()>;
 
     /// Returns the number of tombstones in a replica.
@@ -125,8 +131,8 @@ pub struct ObservedState {
     pub covering_site: Option<SiteId>,
 }
 
-/// The changes to leaderless tables that a session has read or written. Its transactions update the clock and only use
-/// replicas that cover it.
+/// The changes to leaderless tables that a session has read or written. The session's transactions update this clock,
+/// and only use replicas that have all of those changes.
 #[derive(Debug, Default)]
 pub struct SessionClock(Mutex<SessionClockState>);
 

@@ -135,8 +135,8 @@ pub trait Session: Send {
     /// `Syntax`, with the position in `sql`.
     fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>>;
 
-    /// Returns the cached result of [`Session::prepare`], if there is one and preparing would have nothing else to
-    /// report.
+    /// Returns the cached result of [`Session::prepare`], if there is one and calling that method would only return the
+    /// same result, with nothing else to report to the client.
     fn cached_prepared(&self, _statement: &Parsed, _param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
         None
     }
@@ -203,11 +203,8 @@ pub trait Session: Send {
     /// Inserts a blob's row as part of the open transaction. `site` is the object store's definition at the time that
     /// the content was written.
     ///
-    /// If a blob with the same content exists, returns it and writes nothing. If that blob is `lost`, its row is
-    /// pointed at the new object instead.
-    ///
-    /// # Errors
-    /// `NotInPrerequisiteState` if the site has changed in the meantime, or any write error.
+    /// If a blob with the same content exists, returns it and writes nothing. The exception is if the caller passes
+    /// that blob as `lost`, because its object is missing. Its row is then updated to refer to the new object.
     async fn add_blob(&mut self, blob: &Blob, _site: Option<&Site>, _lost: Option<&Blob>) -> Result<Option<Blob>> {
         Err(Error::unsupported(format!("cannot store blob {} because blobs are not supported", blob.id)))
     }

@@ -242,20 +242,15 @@ pub trait Site: Send + Sync + fmt::Debug {
         Ok(())
     }
 
-    /// Fences ended incarnations that may still be running, so that an external database or another node accepts no
-    /// more requests from them. On return, their unprepared work has been rolled back. Local sites always reject such
-    /// incarnations.
-    ///
-    /// # Errors
-    /// `SiteUnavailable`, in which case some of these incarnations may still be able to commit.
+    /// Fences node incarnations that have been declared ended but whose processes may still be running, so that an
+    /// external database or another node accepts no more requests from them. On return, their unprepared work has been
+    /// rolled back. Local sites always reject such incarnations.
     async fn fence_incarnations(&self, _target: FenceTarget) -> Result<()> {
         Ok(())
     }
 
-    /// Reads the ownership marker `name`, a short text that an external database stores next to Atoll's tables.
-    ///
-    /// # Errors
-    /// `SiteUnavailable`.
+    /// Reads the ownership marker `name`. A marker is a short text that an external database stores next to Atoll's
+    /// tables. It shows which Atoll server uses the database, and whether the database was emptied or restored.
     async fn read_ownership_marker(&self, _name: &str) -> Result<StoredOwnershipMarker> {
         Ok(StoredOwnershipMarker::Inaccessible)
     }

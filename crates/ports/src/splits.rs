@@ -1,4 +1,5 @@
-//! Online splitting, merging and salting of fragments, and the load statistics that drive them.
+//! Online splitting and merging of fragments, salting of hot keys (spreading a key's rows over several fragments), and
+//! the load statistics that drive these operations.
 //!
 //! Invariant: these operations never change a table's contents. Once started, they continue if the caller disconnects,
 //! and they resume after a crash.
@@ -9,8 +10,9 @@ use atoll_model::{FragmentId, RepartitionOp, Result, Value};
 /// Repartitions tables.
 #[dyn_async]
 pub trait Splitter: Send + Sync {
-    /// Repartitions a root table together with its derived tables, and returns once the target fragments are serving. A
-    /// range split without a key uses the key that halves the load, or else the rows.
+    /// Repartitions a root table together with its derived tables, and returns once the new fragments are serving. If a
+    /// range split specifies no key, it uses the key that halves the load or, failing that, the key that halves the
+    /// rows.
     ///
     /// # Errors
     /// Any error from [`Catalog::apply`](atoll_model::Catalog::apply), or the error that aborted the repartition.

@@ -63,11 +63,11 @@ pub enum Service {
     Timestamps,
     /// Relaying to a third node that the sender cannot reach directly.
     Detours,
-    /// The replica groups that the node drives.
+    /// The replica groups whose log replication this node runs.
     Groups,
     /// The node's replicas of leaderless tables.
     Leaderless,
-    /// The high-water marks of the nodes' stores.
+    /// The high-water marks of the nodes' stores, which reveal a store that has lost commits.
     HighWaterMarks,
     /// Checking whether the node belongs to a cluster, and creating a new one.
     Bootstrap,
@@ -284,7 +284,7 @@ impl Outgoing {
         self.0.send(Err(error)).await.map_err(|_| stream_closed())
     }
 
-    /// Waits until the other end is gone. It is not enough that the peer has stopped sending.
+    /// Waits until the other end has been dropped. Does not return if the peer has merely stopped sending.
     pub async fn closed(&self) {
         self.0.closed().await;
     }

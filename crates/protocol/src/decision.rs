@@ -12,7 +12,8 @@ pub struct Decision {
     pub transaction: TransactionId,
     /// Participants with a prepared branch. All of these must commit before the record is deleted.
     pub prepared: Vec<ParticipantId>,
-    /// The participant that stores this record, if it is not in the coordinator's log.
+    /// The participant that stores this record in its ledger (a table of decisions). `None` if the record is in the
+    /// coordinator's log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ledger: Option<ParticipantId>,
     /// The cluster-wide commit timestamp, set by the component that records the decision.

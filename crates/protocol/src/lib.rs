@@ -15,7 +15,7 @@
 //! * [`view`]: agreement on the set of nodes that run transactions together.
 //! * [`locks`]: exclusive and shared locks among those nodes.
 //! * [`election`]: nominates a node for a singleton role by one of three policies, and protects the role with an epoch,
-//!   a lease and a fence.
+//!   a lease and a fence. The node that has the role is its *holder*.
 //!
 //! This crate never reads a clock, spawns a task, logs or generates random numbers, so every execution is reproducible.
 //! `tests/scripts` documents the state machines as input and output transcripts.
@@ -30,7 +30,8 @@
 //!
 //! * `Enter`, `Applied` and `Withdraw` from a commit go to the snapshot state machine, and its `Admit` goes back to the
 //!   commit.
-//! * A client response with pending participants becomes `Overdue` for the snapshot state machine.
+//! * If the response to the client lists participants that have not applied the commit yet, the driver sends `Overdue`
+//!   to the snapshot state machine.
 //! * `Sweep` goes to recovery, and recovery's `Resolved` goes to the snapshot state machine.
 //!
 //! # Assumptions
@@ -49,15 +50,18 @@
 //!    without `XA_RECOVER_ADMIN`.)
 //! 6. Only one incarnation of a node uses its data directory at a time. The incarnation number is durable before it is
 //!    used in a transaction name.
-//! 7. A transaction is in the active set from before its first effect until `Done` has been executed, even if a panic
-//!    occurs.
-//! 8. When a decision log or ledger reports that a decision is not recorded, that result is final.
+//! 7. A transaction is in the driver's set of active transactions from before its first effect until `Done` has been
+//!    executed, even if a panic occurs.
+//! 8. When a decision log or a *ledger* (a table of commit decisions at a participant) reports that a decision is not
+//!    recorded, that result is final.
 //! 9. The clock behind [`Time`] keeps running while the process or machine is suspended (`CLOCK_BOOTTIME`). Its rate is
 //!    within [`election::holder::Options::skew`] of real time.
-//! 10. The holder's register is replicated by applying proposals with [`election::holder::Register::compare_and_set`]
-//!     in the same order on every node. Every resource that a holder changes checks an [`election::Fence`] that is
-//!     stored with it. A new holder first gets its epoch admitted by the fences of all resources that it will read or
-//!     change.
+//! 10. The register that names a role's holder is replicated by applying proposals with
+//!     [`election::holder::Register::compare_and_set`] in the same order on every node. Every resource that a holder
+//!     changes checks an [`election::Fence`] that is stored with it. A new holder first gets its epoch admitted by the
+//!     fences of all resources that it will read or change.
+//!
+//! On external databases, the effects correspond to these statements:
 //!
 //! | | PostgreSQL | MySQL, MariaDB |
 //! |---|---|---|
@@ -65,15 +69,20 @@
 //! | `Commit` | `COMMIT PREPARED 'gid'` | `XA COMMIT 'gtrid','bqual'` |
 //! | `Abort` | `ROLLBACK`, or `ROLLBACK PREPARED 'gid'` | `XA ROLLBACK 'gtrid','bqual'` |
 //! | `List` | `pg_prepared_xacts` of this database | `XA RECOVER` |
-//! | ledger record | a row keyed by the transaction name, inserted first in the deciding branch | same |
-//! | ledger query | insert "aborted" under that key, which waits for a committing branch and makes a late one fail | same |
+//!
+//! A ledger works the same way on all of them:
+//!
+//! * To record a decision, the branch whose commit decides the transaction first inserts a row keyed by the transaction
+//!   name.
+//! * To query a decision, the driver inserts an "aborted" row under that key. This insert waits for a branch that is
+//!   committing, and makes a branch that tries to record the decision later fail.
 //!
 //! # Limitations
 //!
 //! Participants commit at different times, and each releases its locks when it commits. A snapshot read alone may
 //! therefore observe the state between two of these commits. A check that spans participants, such as a foreign key or
-//! a unique key across fragments, must hold locks at each participant that it reads and wait for the commit windows
-//! that are open there ([`snapshot`]).
+//! a unique key across fragments, must hold locks at each participant that it reads and wait for the commits that are
+//! in their second phase there ([`snapshot`]).
 //!
 //! Two-phase commit is a blocking protocol: while a coordinator and its log are unavailable, its prepared branches stay
 //! in doubt. Storing the log in a replicated state machine avoids this (Gray, Lamport, *Consensus on Transaction

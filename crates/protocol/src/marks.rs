@@ -1,14 +1,12 @@
 //! High-water marks, which detect that a node has returned with an empty or outdated store.
 //!
-//! Every store has a [`History`] of its node's incarnations. It is extended at each start, at each clean shutdown and
-//! every few seconds. Nodes exchange all histories that they have. Two versions of one node's history compare like two
-//! PostgreSQL timelines:
+//! Every store has a [`History`] of its node's incarnations, with one *mark* for each: its number, a random ID and a
+//! tick counter. The history is extended at each start, at each clean shutdown and every few seconds. Nodes exchange
+//! all histories that they have. Two versions of one node's history compare like two PostgreSQL timelines:
 //!
-//! | the store's version, compared with a peer's | meaning |
-//! |---|---|
-//! | contains it | the store is current |
-//! | is contained in it | the store is stale: it was replaced or restored from a backup |
-//! | neither | a stale store ran undetected, so the history has forked |
+//! - If the store's version contains a peer's version, the store is current.
+//! - If only the peer's version contains the store's, the store is stale: it was replaced or restored from a backup.
+//! - If neither contains the other, a stale store ran undetected, so the history has forked.
 //!
 //! A counter alone could not detect the last case, because a stale store that keeps running overtakes the old value.
 //!

@@ -1,17 +1,18 @@
 //! Finds and resolves in-doubt transactions after a failure of the coordinator, a site or the network.
 //!
-//! Each participant is polled in *rounds* for this cluster's prepared branches. Each branch gets a verdict:
+//! Each participant is polled in *rounds* for this cluster's prepared branches. Each branch gets a verdict, which
+//! depends on its coordinator:
 //!
-//! | coordinator | decision | verdict |
-//! |---|---|---|
-//! | this incarnation, transaction still active | | leave it to its coordinator |
-//! | this incarnation, transaction finished | | abort, because a commit finishes only after it is applied everywhere |
-//! | an earlier incarnation of this node, or a dead incarnation of another node | in the log | commit |
-//! | same | in the ledger (a participant's decision table) named by the branch | query the ledger |
-//! | same | none | abort (presumed abort) |
-//! | another node, or a later incarnation of this node | | leave it |
+//! - If the coordinator is this incarnation and the transaction is still active, the branch is left to the coordinator.
+//! - If the coordinator is this incarnation and the transaction has finished, the branch is aborted, because a commit
+//!   finishes only after it is applied everywhere.
+//! - If the coordinator is an earlier incarnation of this node or a dead incarnation of another node, the branch is
+//!   committed if the decision is in the log. Otherwise, if the branch's name refers to a *ledger* (a participant's
+//!   decision table), that ledger is queried. Without a decision, the branch is aborted (presumed abort).
+//! - If the coordinator is any other incarnation of another node, or a later incarnation of this node, the branch is
+//!   left alone.
 //!
-//! The last row covers live coordinators, which may still decide, and a data directory that was restored from an older
+//! The last case covers live coordinators, which may still decide, and a data directory that was restored from an older
 //! backup. A coordinator counts as dead only if its log can no longer grow. For earlier incarnations of this node, the
 //! lock on the data directory guarantees that. For other nodes, the sender of [`Input::Died`] must have fenced them.
 //!
@@ -103,7 +104,7 @@ pub enum Input {
     Finished(Gid),
     /// The ledger query, commit or rollback for this branch failed or got no response.
     Failed(Gid),
-    /// This incarnation is unreachable but may still record decisions. No participant counts as resolved until
+    /// The given incarnation is unreachable but may still record decisions. No participant counts as resolved until
     /// [`Input::Died`].
     Lost(Incarnation),
     /// A node is dead and its incarnations can record no more decisions.
@@ -168,7 +169,8 @@ pub struct Recovery {
 #[derive(Debug)]
 struct PendingDecision {
     decision: Decision,
-    /// The participants that may still have the branch, each with the first round whose listing is conclusive.
+    /// The participants that may still have the branch, each with the first round that started after recovery obtained
+    /// the decision. Only a listing from that round or a later one proves that the branch is gone.
     remaining: BTreeMap<ParticipantId, u64>,
 }
 
@@ -299,8 +301,8 @@ impl Recovery {
         self.pending_decisions.values().map(|pending| &pending.decision)
     }
 
-    /// Returns true if the decisions of all dead coordinators are applied at the participant. A participant that was
-    /// never added has no such branches.
+    /// Returns true if the decisions of all dead coordinators are applied at the participant. Also returns true for a
+    /// participant that was never added, which has no branches of dead coordinators.
     pub fn is_resolved(&self, participant: ParticipantId) -> bool {
         self.sites.get(&participant).is_none_or(|site| site.resolved)
     }

@@ -136,7 +136,7 @@ struct Reader {
 enum State {
     /// Waiting for these windows to close before the next attempt.
     Waiting { windows: BTreeSet<TransactionId> },
-    /// Taking snapshots. They are torn if a window opens in the meantime.
+    /// Taking snapshots. They are torn (they may show only part of a commit) if a window opens in the meantime.
     Opening { torn: bool },
 }
 

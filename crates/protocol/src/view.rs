@@ -30,7 +30,7 @@ impl Default for Options {
 /// An event for the view manager. Each incarnation of a node has a greater number than the earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Input {
-    /// A node requests to join. Its earlier incarnations are known to have stopped.
+    /// A node requests to join. This implies that its earlier incarnations have stopped.
     Join(Incarnation),
     /// A heartbeat was received and is being acknowledged.
     Heartbeat(Incarnation),
@@ -49,10 +49,10 @@ pub enum Input {
 pub enum Effect {
     /// Send the current [view](ViewManager::view) to all its members.
     Broadcast,
-    /// Send the view to the node, which may then start. No other node joins or is removed until it acknowledges,
-    /// because it may still accept messages from departed nodes.
+    /// Send the view to the joining node, which may then start. No other node joins or is removed until this node
+    /// acknowledges the view, because until then it may still accept messages from departed nodes.
     Admit(Incarnation),
-    /// Durably ensure that no more decisions are recorded on behalf of the node.
+    /// Durably ensure that no more commit decisions are recorded on behalf of the node.
     Fence(Incarnation),
     /// Clean up after the node. All members have acknowledged its removal.
     Removed(Incarnation),
@@ -65,7 +65,7 @@ pub struct ViewManager {
     /// The node that manages the view.
     me: Incarnation,
     version: u64,
-    /// The version that the managing node's own reads use.
+    /// The latest view version that the managing node itself has acknowledged. Its own reads use this version.
     own_acked_version: u64,
     nodes: BTreeMap<Incarnation, Node>,
 }

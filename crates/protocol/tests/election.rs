@@ -1,5 +1,6 @@
-//! Simulation tests for the lease holder protocol, with maximum clock drift, pauses, crashes, restarts and handovers.
-//! Proposals reach the register late, twice or never, and nodes apply them late.
+//! Simulation tests for the protocol that leases an exclusive role to one node, the *holder*. They include maximum
+//! clock drift, pauses, crashes, restarts and handovers. Proposals reach the replicated register that names the holder
+//! late, twice or never, and nodes apply them late.
 //!
 //! Checked at every step: leases never overlap in real time, each epoch has one holder, and no resource is changed in
 //! an epoch after it was changed in a newer one. After the faults stop, there must be exactly one holder.
@@ -36,7 +37,8 @@ fn survives_all_faults() -> Result<(), String> {
     let campaign = Campaign { package: "atoll-protocol", target: "--test election", test, regressions: "", seconds: 3 };
     let run = |Run { seed, trace }: Run| {
         let mut rng = Rng::new(seed ^ 0x5eed);
-        // A large skew makes the required wait long, which exposes a wait that is too short.
+        // A large skew requires a long wait before a takeover, which makes it easier to detect a wait that is too
+        // short.
         let skew =
             if rng.chance(500) { Skew::new(200_000).expect("a skew of 20% is valid") } else { Options::default().skew };
         let options = Options { skew, ..Options::default() };

@@ -1,9 +1,9 @@
 //! Simulation tests for membership, with message loss, duplication and delay, pauses, crashes, restarts, graceful
 //! leaves, and links cut in one or both directions.
 //!
-//! Checked at every step: a node's claims about its peers only increase, an incarnation that has left never returns,
-//! and message sizes are bounded. After the faults stop, every live node must have the correct state for all nodes
-//! within [`Options::convergence_time`].
+//! Checked at every step: a node's claims (versioned statements) about the state of its peers only increase, an
+//! incarnation that has left never returns, and message sizes are bounded. After the faults stop, every live node must
+//! have the correct state for all nodes within [`Options::convergence_time`].
 //!
 //! See [`explore`] for how to replay a run.
 

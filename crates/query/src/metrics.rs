@@ -12,7 +12,8 @@ const BUCKETS: [(usize, &str); 5] = [(0, "0"), (1, "1"), (4, "2-4"), (16, "5-16"
 /// Counts a statement that accessed `fragments` fragments.
 pub(crate) fn record_statement(fragments: usize) {
     static COUNTERS: OnceLock<[Counter; BUCKETS.len()]> = OnceLock::new();
-    // Initialize lazily, because the recorder is installed by the time the first statement runs.
+    // Initialize lazily, because the metrics recorder must be installed first. It is installed by the time the first
+    // statement runs.
     let counters = COUNTERS.get_or_init(|| {
         describe_counter!(NAME, "Planned and keyed statements, by the number of fragments that remain after reduction");
         BUCKETS.map(|(_, name)| counter!(NAME, "fragments" => name))

@@ -19,8 +19,8 @@ async fn privileges_are_checked_per_session() -> TestResult {
         )
         .await?;
     let (mut ann, mut bob) = (fixture.session("ann").await?, fixture.session("bob").await?);
-    // The same statement is bound separately for each of three sessions, and rejected for two of them, also on the
-    // keyed path.
+    // The same statement is bound separately for each of three sessions, and rejected for two of them, even though it
+    // is a primary key lookup that bypasses the planner.
     let keyed = "SELECT n FROM t WHERE id = 1";
     for _ in 0..2 {
         assert_eq!(atoll.run(keyed).await?, ["10"]);
@@ -87,8 +87,8 @@ async fn cluster_operations_require_an_administrator() -> TestResult {
     atoll.run("CREATE ROLE atoll_admin").await?;
     assert_eq!(boss.error_sqlstate("GRANT atoll_admin TO boss").await, "42501");
     assert_eq!(boss.error_sqlstate("DROP ROLE atoll_admin").await, "42501");
-    // CREATEROLE also cannot manage roles that can become administrators. Their password, or membership in them, is
-    // equivalent to the role itself.
+    // CREATEROLE also cannot manage roles that can become administrators. Setting such a role's password, or becoming a
+    // member of it, would give the same power as the role itself.
     atoll
         .run(
             "CREATE ROLE ops LOGIN NOINHERIT; GRANT atoll_admin TO ops; CREATE ROLE deputy; GRANT atoll TO deputy;

@@ -49,7 +49,7 @@ pub fn tables(cluster: &dyn Cluster) -> Vec<TableMetrics> {
     let catalog = cluster.catalog();
     let lost_count = |table: &Table| table.fragments.iter().filter(|fragment| fragment.lost).count();
     let mut tables: Vec<_> = catalog.tables.values().collect();
-    // List tables with lost fragments first, so that the limit cannot hide them from the alert.
+    // List tables with lost fragments first, so that `MAX_TABLES` cannot hide them from the alert for lost fragments.
     tables.sort_by_key(|table| lost_count(table) == 0);
     let tables = tables.into_iter().take(MAX_TABLES).map(|table| {
         let sizes = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id));

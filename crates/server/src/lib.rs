@@ -1,7 +1,8 @@
 //! A running Atoll server: its configuration, and the runtime of a standalone server or a cluster node.
 //!
-//! [`wiring::start`] builds a server from a [`config::ServeConfig`]. `cluster` runs a node: it joins the cluster, opens
-//! a new [`atoll_node::Node`] for each term, and falls back to minority mode when the majority is unreachable.
+//! [`wiring::start`] builds a server from a [`config::ServeConfig`]. `cluster` runs a node: it joins the cluster and
+//! opens a new [`atoll_node::Node`] for each term. When the majority is unreachable, the node falls back to minority
+//! mode, in which it serves only the data that is stored solely on that node.
 //!
 //! Invariant: only this crate combines the concrete types of `adapters`, `node`, `peers`, `query` and `front`.
 

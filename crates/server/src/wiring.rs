@@ -25,7 +25,7 @@ use crate::gauges::{self, TransactionCounter};
 use crate::memory::MemorySizes;
 use crate::{cluster, password, process};
 
-/// The participant ID of this process's embedded sites, which commit as one.
+/// The participant ID of this process's embedded sites, which commit together as a single participant.
 const LOCAL_PARTICIPANT: ParticipantId = ParticipantId(0);
 
 /// An error in starting a server.
@@ -248,7 +248,7 @@ async fn open_store(config: &ServeConfig) -> Result<Arc<Store>, StartError> {
     Ok(Arc::new(store))
 }
 
-/// Creates the query workspace for this process.
+/// Creates this process's query workspace: the memory limit and spill directory that its queries share.
 pub fn workspace(config: &ServeConfig) -> atoll_model::Result<Workspace> {
     Workspace::new(WorkspaceOptions {
         memory_limit: MemorySizes::of(config).queries.as_usize(),

@@ -7,8 +7,8 @@
 //!
 //! * A [`Process`] runs on a node. It starts from its disk, receives events and returns effects. [`timestamp`] contains
 //!   an implementation.
-//! * [`Simulation`] runs the processes one event at a time. [`Faults`] configures the kinds and frequency of faults, and
-//!   [`Simulation::heal`] stops them.
+//! * [`Simulation`] runs the processes one event at a time. [`Faults`] configures the kinds and frequency of faults,
+//!   and [`Simulation::heal`] stops them.
 //! * [`history`] checks the histories that clients observed.
 //! * [`explore`] runs a test over many seeds: first the known regressions, then new seeds until the time budget is
 //!   used. A failing seed is printed with a command that replays and traces it. The tests of `atoll-protocol` use it

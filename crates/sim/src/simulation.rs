@@ -315,8 +315,8 @@ impl<P: Process> Simulation<P> {
             return self.schedule(remaining_pause, EventKind::Event(id, incarnation, event));
         }
         if matches!(event, Event::Alarm) {
-            // Ignore this event if a later alarm has been scheduled since. Clearing that alarm here would schedule it
-            // twice.
+            // Ignore this event if an alarm for a later time has been scheduled since. If this event cleared
+            // `running.alarm`, that later alarm would be scheduled a second time.
             if running.alarm.is_some_and(|alarm| alarm > self.now) {
                 return;
             }

@@ -2,7 +2,7 @@
 //! servers.
 //!
 //! Server `i` runs on node `i`. The only record on its disk is its limit, the upper bound of the timestamps that it has
-//! reserved. The limit also serves as the number of the sync that makes it durable.
+//! reserved. The limit's value also identifies the sync request that makes it durable.
 
 use crate::process::{Boot, Effect, EffectOf, Event, EventOf, Process};
 use atoll_model::{NodeId, Result, Timestamp};

@@ -177,7 +177,7 @@ fn values_equal(a: &Value, b: &Value) -> bool {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
-    /// A scan returns the same data in Arrow form as a point lookup returns in values.
+    /// A scan, which returns Arrow arrays, yields the same data as point lookups, which return `Value`s.
     #[test]
     fn scans_agree_with_gets(ty in sql_type(), seed in prop::collection::vec(any::<prop::sample::Index>(), 1..8)) {
         let mut runner = proptest::test_runner::TestRunner::deterministic();

@@ -252,7 +252,7 @@ async fn rejects_corruption_before_complete_commits() -> TestResult {
     Ok(())
 }
 
-/// A journal is synced before the next one is started, so its tail cannot be torn.
+/// A journal is synced before the next one is started, so the tail of an older journal cannot be torn.
 #[tokio::test]
 async fn rejects_corruption_at_end_of_older_journal() -> TestResult {
     let dir = tempfile::tempdir()?;

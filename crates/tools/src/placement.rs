@@ -1,7 +1,8 @@
 //! `--site NAME=URL`: places a site that a script creates on an external server instead of in the process.
 //!
 //! Invariant: a URL may contain a password, so it never appears in a message or in `Debug` output. The command-line
-//! parser repeats rejected values in its errors, so it accepts any text here, and [`Placement::of`] validates it.
+//! parser repeats rejected values in its errors. It therefore accepts any text for `--site`, and [`Placement::of`]
+//! validates the text afterwards.
 
 use std::fmt;
 

@@ -87,7 +87,7 @@ with PARTITION BY HASH.",
     }
 }
 
-/// Returns true if the broker uses this code only for records that it has not stored.
+/// Returns true if the broker uses this error code only for records that it has not stored.
 pub(super) fn is_rejection(code: Code) -> bool {
     is_invalid_record(code)
         || matches!(

@@ -47,7 +47,8 @@ pub(super) async fn deliver(producer: &Producer, topic: &str, records: &[NewReco
             }
         }
         let is_uncertain = errors.iter().any(|error| !error.rdkafka_error_code().is_some_and(is_rejection));
-        // The other records of a rejected batch only report that one of their neighbors was invalid.
+        // When one record causes a batch to be rejected, the errors of the other records say only that a different
+        // record was invalid. Prefer the error of the invalid record.
         let is_secondary = |error: &KafkaError| error.rdkafka_error_code() == Some(Code::InvalidDifferentRecord);
         if let Some(error) = errors.into_iter().chain(enqueue_error).min_by_key(is_secondary) {
             return Err(DeliveryFailure { error, delivered, is_uncertain });

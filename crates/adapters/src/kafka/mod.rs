@@ -181,7 +181,8 @@ WITH (topic = '…').",
             if !failure.is_uncertain && failure.delivered == 0 {
                 return cause;
             }
-            // The broker has no transaction to roll back, so a partial success is not a clean failure either.
+            // The broker has no transaction to roll back, so report an unknown outcome even if it is certain that only
+            // some of the records were delivered.
             let message = format!("could not determine which events were delivered: {}", cause.message());
             Error::new(ErrorKind::StatementCompletionUnknown, message)
                 .detail(format!("The broker acknowledged {} of {} events.", failure.delivered, records.len()))

@@ -93,7 +93,8 @@ impl State {
                 }
             }
         }
-        // The library's positions also advance past transaction markers, which retention may delete.
+        // Also use the library's positions, which advance past Kafka's transaction control records. An offset left at
+        // such a record would become invalid when retention deletes it.
         let positions = if self.failure.is_none() { self.consumer.position()? } else { TopicPartitionList::new() };
         let positions = positions
             .elements()

@@ -5,10 +5,10 @@
 //! for each millisecond of average batch latency. A nearby server therefore gets large batches, and a request to a
 //! distant server does not wait for two round trips.
 //!
-//! A caller that has just received a response usually sends another request immediately, possibly to another batcher. A
-//! new batch therefore waits briefly until all of these [`ExpectedCallers`] have sent a request. Otherwise the callers
-//! would split into two alternating groups, which doubles the number of batches. If callers do not return, later
-//! batches wait less often.
+//! A caller that has just received a response usually *returns*: it sends another request immediately, possibly to
+//! another batcher. A new batch therefore waits briefly until all of these [`ExpectedCallers`] have sent a request.
+//! Otherwise the callers would split into two alternating groups, which doubles the number of batches. If callers do
+//! not return, later batches wait less often.
 //!
 //! Waking a thread costs more than a request. All responses for another event loop are therefore sent to one caller on
 //! that loop, which forwards them. A lane stays on its event loop as long as a caller is queued there.

@@ -1,7 +1,7 @@
 //! The engine-independent state of a branch at an external database: its phase, savepoints and first error.
 //!
 //! Invariant: a savepoint, or a rollback to one, is queued until [`State::take_savepoint_commands`] returns it for
-//! sending. All savepoints are queued again when a new server transaction starts.
+//! sending. All savepoints are queued again when a new transaction starts on the database server.
 
 use super::name::SiteName;
 use atoll_model::{Error, ErrorKind, Result, Table, Timestamp};

@@ -1,8 +1,8 @@
 //! Groups row changes into few statements: deletes, then updates, then inserts, as the site interface specifies.
 //!
-//! A server checks a unique index after each row. Atoll checks it after each call, so two rows may swap their values.
-//! If several updates change unique values, they are therefore executed by deleting all the old rows and inserting the
-//! new ones.
+//! An external database checks a unique index after each row. Atoll's site interface requires the check only after a
+//! whole batch of changes, so two rows may swap their values. If several updates change unique values, they are
+//! therefore executed by deleting all the old rows and inserting the new ones.
 
 use super::index_columns;
 use atoll_model::{Error, ErrorKind, Result, Row, Table, Value};

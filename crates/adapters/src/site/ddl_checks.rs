@@ -1,6 +1,7 @@
 //! Rejects table definitions and schema changes that no external database supports.
 //!
-//! Invariant: an adopted table is never altered, and a replica's key and column types never change.
+//! Invariant: an adopted table (an existing table of the database that is used as a replica) is never altered, and a
+//! replica's key and column types never change.
 
 use super::name::SiteName;
 use atoll_model::{Error, ErrorKind, FragmentId, Index, IndexId, Result, Table};

@@ -81,7 +81,7 @@ pub(super) fn missing_indexes(
             missing.push(Drift { object: format!("({columns})"), detail, readable: true });
         }
     };
-    // A hidden key also needs a unique index.
+    // A hidden key, which Atoll generates for a table without a primary key, also needs a unique index.
     let key = table.has_hidden_key().then(|| table.key_positions());
     for positions in index_columns::unique_indexes(table)?.into_iter().map(|(_, positions)| positions).chain(key) {
         require_index(true, positions);

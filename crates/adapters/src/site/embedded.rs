@@ -439,7 +439,8 @@ impl Branch for EmbeddedBranch {
     }
 
     async fn version(&self, replica: &Replica) -> Result<Option<u64>> {
-        // The version must be read after the snapshot was taken.
+        // Read the version after the snapshot was taken. If it is newer than the snapshot, the version that the
+        // snapshot sees is unknown.
         let space = self.engine.space(replica.site)?;
         let version = self.engine.store.fragment_version(&space, replica.fragment.0);
         Ok((version <= self.txn.snapshot()).then_some(version))

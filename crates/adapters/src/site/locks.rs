@@ -1,7 +1,10 @@
 //! Engine-independent locking code for external databases: value lock accounting and lock errors.
 //!
-//! Invariant: a transaction that locks values of an index that spans fragments also holds the index lock in shared
-//! mode. Beyond [`MAX_VALUE_LOCKS`] values, it holds the index lock exclusively.
+//! A *value lock* locks one value of a unique index that spans fragments. The *index lock* covers all values of that
+//! index.
+//!
+//! Invariant: a transaction that holds value locks on an index also holds the index lock in shared mode. Beyond
+//! [`MAX_VALUE_LOCKS`] values, it holds the index lock exclusively.
 
 use atoll_model::{Error, ErrorKind, Result, Row, Table, Value};
 use atoll_ports::site::{LockMode, LockWait};

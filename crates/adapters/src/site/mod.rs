@@ -3,12 +3,12 @@
 //! | module | shared code |
 //! |---|---|
 //! | `limits`, `name`, `pool` | site options, error messages and connection pools |
-//! | `index_columns`, `predicate`, `changes`, `columns` | indexes, conditions on them, grouped row changes, Arrow columns |
+//! | `index_columns`, `predicate`, `changes`, `columns` | indexes, index conditions, grouped row changes, Arrow columns |
 //! | `branch`, `locks` | transaction state, savepoints and value locks at an external database |
 //! | `rollbacks` | rollbacks that run in the background |
 //! | `ddl_checks` | checks for schema changes that no external database supports |
 //! | `batcher` | batching of concurrent requests |
-//! | `owner` | ownership markers that identify a failed node's database connections |
+//! | `owner` | markers on database connections that identify those of a failed node |
 //! | `drift` | reports on tables that differ from their definition |
 //! | `member` | errors for servers and tables that cannot join a replica group |
 //! | `select` | translation of queries to SELECT statements |

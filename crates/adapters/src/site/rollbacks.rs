@@ -35,7 +35,8 @@ impl PendingRollbacks {
         RollbackGuard { _done_sender: done_sender }
     }
 
-    /// Waits for earlier rollbacks, unless the lock request is going to wait for locks anyway.
+    /// Waits for earlier rollbacks before a `NOWAIT` or `SKIP LOCKED` request. Other lock requests wait for the locks
+    /// themselves, so this returns immediately for them.
     pub(super) async fn wait_before_locking(&self, wait: LockWait) {
         if wait == LockWait::Wait {
             return;

@@ -187,9 +187,11 @@ impl Transport for Detours {
         }
         let response = self.0.direct.call(address, service, request, timeout).await;
         match &response {
-            // Every node receives these two services regularly, so they suffice to track reachability.
+            // Requests for these two services are sent to every node regularly, so their responses are enough to track
+            // reachability.
             Ok(_) if matches!(service, Service::Membership | Service::Sites) => self.0.mark_reachable(address),
-            // A refused connection may also come from a firewall on the path.
+            // A refused connection may come from a firewall on the path rather than from a stopped node, so a detour
+            // may still help.
             Err(RpcError::Unreachable(_) | RpcError::ConnectionRefused(_)) => self.0.mark_suspect(address),
             Err(RpcError::NoResponse(_)) if timeout >= PROBE_TIMEOUT => self.0.mark_suspect(address),
             _ => {}

@@ -1,5 +1,5 @@
-//! Tests that fencing finds a node's connections by the owner marker in `application_name`, however the server escapes
-//! or truncates that name.
+//! Tests that fencing finds a node's connections by the suffix of `application_name` that identifies its cluster and
+//! incarnation, however the server escapes or truncates that name.
 
 use crate::faults::create_accounts;
 use crate::fixture::{TestResult, begin, definition, insert};

@@ -103,7 +103,8 @@ async fn deferred_insert_failure_is_reported() -> TestResult {
             _ => {
                 let savepoint = branch.savepoint();
                 let outcome = write(&*branch, &replica, 2, "brief").await;
-                // The insert failed before the savepoint was set, so rolling back to it does not clear the error.
+                // The rejected insert was issued before the savepoint, so rolling back to the savepoint does not clear
+                // the error.
                 branch.rollback_to(savepoint);
                 outcome
             }

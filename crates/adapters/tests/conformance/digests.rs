@@ -1,5 +1,5 @@
 //! Checks that equal rows have equal digests on every engine, that any change alters the digest, and that an unmodified
-//! replica has no drift.
+//! replica has no drift (differences between the site's table and its definition).
 
 use crate::fixture::{
     Fixture, TestResult, account, begin, column, index, insert, key, mysql, replica, table, text, update,

@@ -103,7 +103,8 @@ async fn exhausted_pool_rejects_and_recovers() -> TestResult {
     Ok(())
 }
 
-/// One connection suffices for a statement that reads and then writes, but its read snapshot cannot be retained.
+/// One connection suffices for a statement that reads and then writes, but the statement then loses its read snapshot
+/// when it starts to write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn works_with_pool_size_one() -> TestResult {
     let server = Maria::start().await?;
@@ -185,7 +186,7 @@ async fn lost_commit_response_has_unknown_outcome() -> TestResult {
         .await
 }
 
-/// An index created by a commit is kept even if the commit's response was lost.
+/// An index that a committed transaction created is kept even if the commit's response was lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn index_survives_lost_commit_response() -> TestResult {
     let server = Maria::start().await?;
@@ -268,7 +269,8 @@ async fn cleans_up_after_rolled_back_ddl() -> TestResult {
     Ok(())
 }
 
-/// A transaction cannot alter a table that it has used, because the DDL would wait for its own metadata lock.
+/// A transaction cannot alter a table that it has used, because the DDL would wait for the transaction's own metadata
+/// lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejects_ddl_on_table_in_use() -> TestResult {
     let server = Maria::start().await?;

@@ -130,7 +130,8 @@ async fn reports_disabled_prepared_transactions() -> TestResult {
     Ok(())
 }
 
-/// Statistics queries block on tables that a prepared transaction has locked, but must not prevent finishing it.
+/// Statistics queries block on tables that a prepared transaction has locked, but they must not prevent that
+/// transaction from being committed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn statistics_queries_do_not_block_commit_prepared() -> TestResult {
     let server = Server::start().await?;

@@ -24,7 +24,8 @@ impl StoppedServer {
     fn new(process: Option<u32>) -> Result<Self, Box<dyn std::error::Error>> {
         let stopped = StoppedServer(process.ok_or("the server is not running")?);
         let start = Instant::now();
-        // Repeat the signal. Until one thread has handled it, the others keep running and may start new processes.
+        // Send the signal repeatedly. Until one of the server's threads has handled it, the other threads keep running
+        // and may start new processes.
         while start.elapsed() < TEST_TIMEOUT {
             stopped.signal("-STOP");
             if stopped.processes().iter().all(|id| is_stopped(id)) {
@@ -51,7 +52,7 @@ impl StoppedServer {
 /// Returns true if all threads of a process are stopped or it has exited.
 fn is_stopped(process: &str) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
-    // The state follows the parenthesized name.
+    // In the `stat` file, the thread's state follows its parenthesized name.
     let mut states = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
     states.all(|stat| stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with(['T', 'Z'])))
 }

@@ -1,4 +1,4 @@
-//! Checks of row locks and value locks.
+//! Checks of row locks, and of value locks, which protect a unique index value whether or not a row has it.
 
 use crate::fixture::{
     Fixture, LOCK_TIMEOUT, TestResult, account, begin, error_kind_of, fragmented_accounts, full_scan, insert, key,

@@ -233,7 +233,8 @@ async fn rejects_mysql_replicas() -> TestResult {
         let fix = assert_rejected(site.check_member().await, &[&source]);
         // A server that is the source of replication is accepted.
         mysql(1, &primary.url("app"), &[])?.check_member().await?;
-        // Without the privilege, MariaDB does not reveal the names of its replication connections.
+        // Without the privilege, MariaDB does not reveal the names of its replication connections, so a named
+        // connection needs a second fix once it is stopped.
         replica.run("app", if name.is_empty() { &fix } else { &generic_fix }).await?;
         if !is_mysql && !name.is_empty() {
             replica.run("app", &assert_rejected(unprivileged_site.check_member().await, &[&source])).await?;

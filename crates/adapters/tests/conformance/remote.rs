@@ -80,7 +80,7 @@ impl SiteHost for TestSiteHost {
         self.0.site_for_epoch(id, epoch)
     }
 
-    /// The query executor belongs to another layer and is tested with complete nodes.
+    /// Rejects every query. The query executor belongs to another layer and is tested with complete nodes.
     async fn query(&self, _: &Arc<dyn Branch>, _: SiteQuery) -> Result<BatchStream> {
         Err(Error::unsupported("queries"))
     }
@@ -237,7 +237,7 @@ async fn resolves_outcome_of_lost_commit() -> TestResult {
         Ok::<_, Error>(branch)
     };
     let read_account = async |id: i32| {
-        // The next request could still use the stream that has just failed.
+        // Wait for the site first, because the next request could otherwise use the stream that has just failed.
         wait_until_available(&site, &replica).await?;
         Ok::<_, Box<dyn std::error::Error>>(
             begin(&site, Isolation::ReadCommitted).await?.get(&replica, &key(id)).await?,
@@ -269,7 +269,8 @@ async fn resolves_outcome_of_lost_commit() -> TestResult {
     }
     assert_eq!(read_account(12).await?, Some(account(12, "12", 1)));
 
-    // The transaction coordinator resolves a lost prepare itself.
+    // The site client does not query the outcome of a lost prepare. The transaction coordinator resolves it, as this
+    // test does.
     let name = PreparedName::new("atoll_lost:1")?;
     for (id, fault) in [(13, Fault::DropResponse), (14, Fault::DropRequest)] {
         let branch = begin_insert(id).await?;
@@ -301,7 +302,7 @@ async fn reconnects_after_restart_between_requests() -> TestResult {
         no_ended_incarnations(),
     );
     let site = site.site(SiteId(1));
-    // The only probe runs at the start.
+    // Wait for the initial probe. The probe interval is so long that no periodic probe follows.
     tokio::time::sleep(Duration::from_millis(100)).await;
     for _ in 0..10 {
         site.in_doubt().await?;

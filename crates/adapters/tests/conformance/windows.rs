@@ -77,7 +77,7 @@ pub async fn aggregates(fixture: &Fixture) -> TestResult {
         window_aggregate(Aggregate::Count, Some(column_ref(&replica, 1)), vec![column_ref(&replica, 1)], vec![]),
         window_aggregate(Aggregate::Sum, Some(column_ref(&replica, 0)), vec![column_ref(&replica, 1)], vec![]),
         window_aggregate(Aggregate::Max, Some(column_ref(&replica, 0)), vec![], vec![]),
-        // The default frame ends at the last peer row.
+        // The default frame ends at the last row that ties with the current row in the window's order.
         SiteExpr::Arithmetic(Arithmetic::Add, Box::new(counted), Box::new(one), SqlType::Int8),
     ];
     let actual = run_query_sorted(fixture, select_exprs(&replica, exprs)).await?;

@@ -47,7 +47,8 @@ async fn detour_ends_when_partition_heals() -> TestResult {
     let (network, client) = start_three_nodes().await?;
     assert_eq!(client.call("answering", Service::Sites, Bytes::new(), TEST_TIMEOUT).await?, "1");
     assert_eq!(client.relay_for("answering"), None);
-    // Cutting one direction suffices, because no response returns.
+    // Cutting only the direction from the server to the client makes the server unreachable, because its responses are
+    // lost.
     network.cut("answering", "asking");
     wait_for_detour(&client, "answering").await?;
     assert_eq!(client.relay_for("answering").as_deref(), Some("between"));

@@ -89,8 +89,8 @@ pub async fn handlers_are_not_cancelled(fixture: &Fixture) -> TestResult {
         response = fixture.call(&node, "?") => return Err(format!("{response:?}").into()),
         () = started.notified() => {}
     }
-    // The client has cancelled its request. Once a later request has a response, the cancellation has reached the
-    // server.
+    // The client has cancelled its request. Send another request and wait for its response, to be sure that the
+    // cancellation has reached the server.
     let response = fixture.transport.call(&node, Service::Transactions, Bytes::new(), TEST_TIMEOUT).await;
     assert!(matches!(response, Err(RpcError::Remote(_))), "{response:?}");
     resume.notify_one();
@@ -130,8 +130,8 @@ pub async fn many_at_once(fixture: &Fixture) -> TestResult {
     Ok(())
 }
 
-/// Checks that many requests cancelled before the server accepts them, as happens when a node is briefly slow, do not
-/// affect others on the same connection.
+/// Checks that cancelling many requests before the server accepts them does not affect other requests on the same
+/// connection. Such cancellations happen when a node is briefly slow.
 pub async fn many_cancelled(fixture: &Fixture) -> TestResult {
     let (started, resume) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let steps = (started.clone(), resume.clone());

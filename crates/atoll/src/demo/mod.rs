@@ -140,7 +140,8 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
     defaults.limits.total_memory = Some(memory::share(1));
     let mut level = logging::directives(&args.log_level);
     if args.data.is_none() {
-        // The temporary directory may be removed before the engine has deleted its old files.
+        // Suppress the storage engine's warnings, because the temporary directory may be removed before the engine has
+        // deleted its old files.
         level.push_str(",lsm_tree=error");
     }
     let config = ServeConfig {
@@ -156,7 +157,8 @@ async fn demo(args: DemoArgs) -> Result<(), DemoError> {
     config.validate()?;
     logging::init(&config)?;
     let server = tokio::select! {
-        // Check signals first. Ctrl-C in a shell also stops the nodes, which is then not an error.
+        // Check signals first. Ctrl-C in a shell also stops the node processes, and their exit must then not be
+        // reported as an error.
         biased;
         signal = signals.next() => {
             term::eprint_line(format_args!("{signal}: stopped while starting"));
@@ -259,7 +261,8 @@ async fn is_loaded(args: &DemoArgs, placement: &Placement, client: &mut Client) 
         let fail = |source| DemoError::Statement { action: format!("ALTER SITE {site}"), source };
         client.query(&sql).await.map_err(fail)?;
     }
-    // The monthly ranks are loaded last. They are a materialized view, or a table in data from earlier versions.
+    // The monthly ranks are loaded last, so their presence shows that the load finished. They are a materialized view,
+    // or a table in data from earlier versions.
     let last = match client.query("SELECT rank FROM popular_rank WHERE granularity = 'monthly' LIMIT 1").await {
         Err(error) if matches!(error.sqlstate(), Some("42P01" | "55000")) => vec![],
         last => last?.rows,
@@ -285,7 +288,8 @@ async fn load(args: &DemoArgs, placement: &Placement, target: &Target, client: &
         report("replicas", &format!("of all data on at least two nodes; {second} holds the second replicas"));
     }
     for (title, sql) in statements(SCHEMA) {
-        // Compute the label before the URL is inserted, because that may contain a password.
+        // Compute the label for error messages before the site's URL is inserted into the statement, because the URL
+        // may contain a password.
         let action = match placement::created_site_name(&sql) {
             Some(site) => format!("CREATE SITE {site}"),
             None if title.is_empty() => sql.lines().next().unwrap_or_default().to_owned(),

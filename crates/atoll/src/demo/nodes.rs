@@ -160,7 +160,8 @@ impl Nodes {
 
     /// Stops all processes gracefully, or immediately once `force` completes.
     pub async fn stop<T>(mut self, force: impl Future<Output = T>) {
-        // A shell sends signals to all processes, but a service manager sends them only to this one.
+        // Forward the signal to the nodes. A shell signals all processes of the demo, but a service manager signals
+        // only this one.
         for id in self.0.iter().filter_map(|node| node.process.id()) {
             terminate(id).await;
         }

@@ -10,7 +10,8 @@ use atoll_cli::client::{Client, ClientError};
 const SINGLE_NODE_FRAGMENTS: &str = "SELECT r.fragment_id FROM atoll.replicas r JOIN atoll.sites s ON s.name = r.site \
      GROUP BY r.fragment_id HAVING count(DISTINCT s.node) = 1 AND count(s.node) = count(*)";
 
-/// The nodes of the schema's sites. Automatic placement would skip nodes that have not sent a heartbeat yet.
+/// The node on which each site of the schema is placed. The nodes are fixed because automatic placement would skip
+/// nodes that have not sent a heartbeat yet.
 const NODE_OF_SITE: [(&str, u16); 2] = [("beijing", 1), ("hongkong", 2)];
 
 /// Returns the site for second replicas in a cluster of the given size.

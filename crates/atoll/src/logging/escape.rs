@@ -61,7 +61,8 @@ struct JsonEscaper<'a>(Writer<'a>);
 impl Write for JsonEscaper<'_> {
     fn write_str(&mut self, json: &str) -> fmt::Result {
         for c in json.chars() {
-            // The only raw newline is the one that ends the event. The other characters occur only inside strings.
+            // The only raw newline is the one that ends the event, so keep it. The other characters that need escaping
+            // occur only inside JSON strings, where `\u` escapes are valid.
             if c != '\n' && needs_escape(c) {
                 write!(self.0, "\\u{:04x}", u32::from(c))?;
             } else {

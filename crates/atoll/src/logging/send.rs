@@ -102,7 +102,8 @@ async fn send(collector: Collector, mut entries: mpsc::Receiver<Entry>, shutdown
 impl<S: Subscriber> Layer<S> for Queue {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let (level, target) = (*event.metadata().level(), event.metadata().target());
-        // Skip this module's own events, or each request could trigger another.
+        // Skip this module's own events. Otherwise a warning about one request to the collector could trigger another
+        // request.
         if target == module_path!() {
             return;
         }

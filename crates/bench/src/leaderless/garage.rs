@@ -61,7 +61,7 @@ fn random_digits(count: usize) -> String {
 }
 
 impl<'a> Garage<'a> {
-    /// Starts a cluster in which a write waits for one or two replicas, and a read for one.
+    /// Starts a cluster in which a write waits for `write_quorum` replicas (one or two), and a read waits for one.
     pub async fn start(program: &'a Program, write_quorum: u8) -> Result<Self, BenchError> {
         let (mode, secret) = (if write_quorum == 1 { "dangerous" } else { "degraded" }, random_digits(64));
         let key = Key { id: format!("GK{}", random_digits(24)), secret: random_digits(64) };

@@ -42,7 +42,8 @@ impl Client {
         Ok(head.headers.remove(TOKEN))
     }
 
-    /// Writes an item. Without its token, the old value is kept as a sibling.
+    /// Writes an item. Without the item's causality token, Garage keeps the old value as a concurrent version (a
+    /// sibling).
     pub async fn put(&mut self, key: i32, value: String, token: Option<HeaderValue>) -> Result<(), BenchError> {
         self.request(Method::PUT, Some(key), token, value).await.map(drop)
     }

@@ -2,7 +2,8 @@
 //! is restarted. Reports the catch-up time and the bytes received.
 //!
 //! Invariant: only keys that the third node has never stored are written, so it has caught up when it has as many rows
-//! as the first. Its existing rows do not change, so resending them would show in the byte count.
+//! as the first. The rows that the third node already has do not change, so any needless resending of them would show
+//! in the byte count.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -40,7 +41,7 @@ struct OutageResult {
     received_bytes: Option<f64>,
 }
 
-/// Repeatedly writes random keys from a new range that is as large as the existing one.
+/// Repeatedly writes random keys from `ROWS..2 * ROWS`, a range that does not overlap the preloaded keys.
 async fn write(store: Store<'_>, duration: Duration) -> Result<OutageWrites, BenchError> {
     let writers = try_join_all((0..CLIENTS).map(|_| store.connect())).await?;
     let started_at = Instant::now();

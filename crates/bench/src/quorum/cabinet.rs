@@ -1,4 +1,5 @@
-//! Compares Cabinet with majority quorums when members have unequal latencies.
+//! Compares Cabinet quorums, which give faster members more weight, with majority quorums when members have unequal
+//! latencies.
 //!
 //! Invariant: there is one client, and the members are databases of one server, so the benchmark measures waiting time
 //! rather than CPU time.

@@ -93,7 +93,8 @@ impl Client {
     }
 }
 
-/// Encodes a gRPC frame with fields 1 and 2. Each must be short enough for a one-byte length.
+/// Encodes a `Put` request as a gRPC frame, with the key and value as protobuf fields 1 and 2. Each must be short
+/// enough for a one-byte length.
 fn put_request(key: &[u8], value: &[u8]) -> Vec<u8> {
     assert!(key.len().max(value.len()) < 128, "key and value must be shorter than 128 bytes");
     let message = [&[0x0a, key.len() as u8], key, &[0x12, value.len() as u8], value].concat();

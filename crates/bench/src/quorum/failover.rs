@@ -123,7 +123,8 @@ async fn measure_downtime(atoll: &Server, leader: &str, process: &mut Process) -
                 if is_replaced {
                     return Ok(longest);
                 }
-                // PostgreSQL's child processes may keep serving briefly after the kill.
+                // A successful update does not show that the leader was replaced, because PostgreSQL's child processes
+                // may keep serving briefly after the kill. Check the leader explicitly.
                 let current_leader = client
                     .query(LEADER_QUERY)
                     .await

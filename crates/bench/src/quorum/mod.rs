@@ -1,4 +1,5 @@
-//! Replica group benchmarks: write cost, write downtime after a leader crash, and the gain from Cabinet quorums.
+//! Replica group benchmarks: write cost, write downtime after a leader crash, and the gain from Cabinet quorums, which
+//! give faster members more weight.
 //!
 //! Invariant: all processes run on this machine, and every member flushes its commits to the same disk.
 

@@ -1,8 +1,8 @@
 //! A minimal streaming PostgreSQL client for the simple query protocol and COPY, on one connection.
 //!
-//! The usual driver hides details that a shell must show (command tags, notices, column types of simple queries) and
-//! that a loader needs (the full error of a rejected COPY). The subcommands therefore use the `postgres-protocol` codec
-//! directly.
+//! The `tokio-postgres` driver hides details that a shell must show (command tags, notices, column types of simple
+//! queries) and that a loader needs (the full error of a rejected COPY). The subcommands therefore use the
+//! `postgres-protocol` codec directly.
 //!
 //! Invariant: a server error leaves the connection usable. A connection error ([`ClientError::Io`]) ends it, and the
 //! outcome of the last statement is then unknown.
@@ -38,7 +38,7 @@ pub struct Column {
 }
 
 impl Column {
-    /// Returns true if the column is numeric. Tables right-align such columns.
+    /// Returns true if the column is numeric. Such columns are right-aligned in tabular output.
     pub fn is_numeric(&self) -> bool {
         // int8, int2, int4, oid, float4, float8, money, numeric.
         matches!(self.type_oid, 20 | 21 | 23 | 26 | 700 | 701 | 790 | 1700)

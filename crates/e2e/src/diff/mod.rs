@@ -1,8 +1,8 @@
 //! Differential testing: runs the same random tables, data and statements on PostgreSQL and on Atoll.
 //!
-//! Everything is derived from a seed (*Massive Stochastic Testing of SQL*, Slutz, VLDB 1998). Statements have
-//! deterministic results. Row order is ignored unless the query sorts by all columns, sums are exact in any order, and
-//! no update depends on which of several matching rows it uses.
+//! Each test case is a program: a list of statements that is derived from a seed (*Massive Stochastic Testing of SQL*,
+//! Slutz, VLDB 1998). Statements have deterministic results. Row order is ignored unless the query sorts by all
+//! columns, sums are exact in any order, and no update depends on which of several matching rows it uses.
 
 mod names;
 mod query;
@@ -241,7 +241,8 @@ impl ServerPair<'_> {
             if trace {
                 println!("{statement}\n-- {}", expected.as_ref().map_or_else(ToString::to_string, |r| r.tag.clone()));
             }
-            // The planner rejects some unsupported queries with errors that suggest that the query is invalid.
+            // Count these errors as unsupported too. Atoll's planner rejects some unsupported queries with errors that
+            // suggest that the query is invalid.
             if program.is_reducible && expected.is_ok() && actual.as_ref().is_err_and(is_rejection) {
                 stats.unsupported += 1;
                 continue;
@@ -311,7 +312,8 @@ fn describe_difference(
         (Err(Error::Sql { sqlstate: a, .. }), Err(Error::Sql { sqlstate: b, .. })) => a.get(..2) == b.get(..2),
         (Ok(a), Ok(b)) => {
             let columns = |r: &Reply| r.columns.as_ref().map(Vec::len);
-            // Compare integers numerically too. Whether a sum is a bigint or a numeric is covered by the test scripts.
+            // Compare integer columns like `numeric` ones. The sqllogictest scripts already check whether a sum is a
+            // bigint or a numeric.
             let kinds: Vec<ColumnKind> =
                 (a.columns.iter().flatten())
                     .map(|c| {

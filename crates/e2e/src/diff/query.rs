@@ -36,7 +36,7 @@ pub fn predicate(rng: &mut Rng, schema: &Schema, scope: &Scope, depth: usize) ->
             _ => format!("NOT ({a})"),
         };
     }
-    // Favour keys and references, because they drive fragment pruning.
+    // Favour the columns `id` and `ref`, because conditions on them drive fragment pruning.
     let (name, column) = if rng.chance(40) {
         let (alias, table) = rng.pick(scope);
         let column = &schema.tables[*table].columns[rng.below(2)];

@@ -72,7 +72,7 @@ enum Fragmentation {
     Range {
         column: usize,
     },
-    /// Co-located with the first table, on the second column.
+    /// Co-located with the first table, which this table references through its second column, `ref`.
     Colocated,
 }
 

@@ -1,4 +1,5 @@
-//! Minimizes a statement on which two servers differ, by removing parts until every remaining part is needed.
+//! Minimizes a statement on which two servers differ, by removing parts until every remaining part is needed to
+//! reproduce the difference.
 //!
 //! The text is cut without parsing. PostgreSQL rejects candidates that are no longer valid SQL.
 
@@ -88,7 +89,7 @@ fn run_and_compare(
         return None;
     }
     let expected = statement.run(reference, Dialect::PostgreSql);
-    // Most candidates are syntax errors.
+    // Skip candidates that are syntax errors, as most are, without running them on the server under test.
     if expected.as_ref().is_err_and(|e| e.sqlstate() == Some("42601")) {
         return None;
     }
@@ -113,8 +114,8 @@ fn join_tokens(tokens: &[String]) -> String {
     tokens.join(" ").replace("( ", "(").replace(" )", ")").replace(" ,", ",")
 }
 
-/// Splits SQL into tokens. An ORDER BY clause is one token with everything after it, because a LIMIT without it is not
-/// deterministic.
+/// Splits SQL into tokens. An ORDER BY clause and the rest of its query form one token, so that a LIMIT is never kept
+/// without its ORDER BY, which would make the result nondeterministic.
 fn tokenize(sql: &str) -> Vec<String> {
     let spaced = sql.replace('(', " ( ").replace(')', " ) ").replace(',', " , ");
     let mut tokens: Vec<String> = vec![];

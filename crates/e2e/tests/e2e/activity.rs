@@ -54,7 +54,8 @@ fn statistics_count_statements_and_replica_accesses() {
     run(&mut client, "CREATE SITE other");
     run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, n int) WITH (fragments = 4, sites = 'main, other')");
     run(&mut client, "INSERT INTO t SELECT i, i FROM generate_series(1, 5000) g(i)");
-    // An already bound statement is counted again after a reset.
+    // The second iteration checks that a statement that was already bound is counted again after the statistics are
+    // reset.
     for _ in 0..2 {
         run(&mut client, "SELECT pg_stat_statements_reset()");
         run(&mut client, "SELECT n FROM t WHERE id = 1; SELECT n FROM t WHERE id = 2; SELECT id FROM t WHERE n = 3");

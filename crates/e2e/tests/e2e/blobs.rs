@@ -141,8 +141,8 @@ fn stores_blobs_in_files() -> TestResult {
     Ok(())
 }
 
-/// The sweeper never deletes a blob that is referenced, even by an uncommitted transaction, so it never triggers a
-/// cascading delete.
+/// The sweeper, the background job that deletes unused blobs, never deletes a blob that is referenced, even by an
+/// uncommitted transaction. It therefore never triggers a cascading delete.
 #[test]
 fn sweeper_retains_referenced_blobs() -> TestResult {
     let mut atoll = Atoll::start();

@@ -162,12 +162,12 @@ fn pgbench(server: &dyn Server) {
             .and_then(|n| n.split('/').next()?.parse::<u64>().ok())
             .unwrap_or_else(|| panic!("{output}"))
     };
-    // Without `-n`, pgbench first vacuums and truncates the history table. Run this first, because the history rows are
-    // counted at the end.
+    // Without `-n`, pgbench first vacuums and truncates the history table. This run comes first, because the history
+    // rows of the later runs are counted at the end.
     assert_eq!(processed_count(&bench(&["-S", "-t", "10"])), 10);
     for mode in ["simple", "extended", "prepared"] {
         assert_eq!(processed_count(&bench(&["-n", "-S", "-M", mode, "-c", "4", "-j", "2", "-t", "200"])), 800);
-        // Start with a single client, because several clients contend for the branch rows.
+        // Start with a single client, because several clients contend for the rows of `pgbench_branches`.
         assert_eq!(processed_count(&bench(&["-n", "-M", mode, "-c", "1", "-t", "50"])), 50);
         assert_eq!(processed_count(&bench(&["-n", "-M", mode, "-c", "4", "-j", "2", "-t", "50"])), 200);
     }

@@ -1,4 +1,5 @@
-//! A consumer's result equals that of running its statements once per event, in order, whether it is batched or not.
+//! Tests that a consumer's result equals that of running its statements once per event, in order, whether or not the
+//! consumer processes events in batches.
 
 use atoll_e2e::http::request;
 use atoll_e2e::server::Atoll;
@@ -45,7 +46,7 @@ fn contents(client: &mut Client) -> [Vec<String>; 2] {
 }
 
 /// Compares each consumer with a client that runs the same statements in one transaction per event. `batched` is the
-/// expected value of that column in `atoll.consumers`.
+/// expected value of the column `batched` in `atoll.consumers`.
 fn assert_consumers_match_per_event_results(cases: &[Case], batched: &str) {
     let atoll = Atoll::start();
     let mut client = connect(&atoll);

@@ -347,7 +347,8 @@ fn refresh_reads_only_changed_fragments() {
         ("DELETE FROM t WHERE id = 5000", 1.0),
         ("TRUNCATE t", 8.0),
         ("INSERT INTO t VALUES (3, NULL, NULL)", 1.0),
-        // A transaction's own uncommitted writes are not reflected in any fragment version.
+        // A transaction's own uncommitted writes are not reflected in any fragment's version, so this refresh does not
+        // use the per-fragment results and the metric stays unchanged.
         ("BEGIN; INSERT INTO t VALUES (4, 1, 1)", 0.0),
         ("ROLLBACK", 0.0),
     ] {

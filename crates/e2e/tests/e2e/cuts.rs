@@ -87,7 +87,7 @@ fn survives_network_partitions() -> TestResult {
         &[a, b],
     )?;
 
-    // The third node can reach both and relays their messages, so all nodes keep working.
+    // The third node can reach both partitioned nodes and relays their messages, so all nodes keep working.
     let all_nodes = [1, 2, 3];
     let [a, b, c] = roles()?;
     println!("\nnodes {b} and {c} are partitioned from each other (coordinator: {a})");

@@ -16,7 +16,8 @@ fn permissions(path: &Path) -> Vec<(PathBuf, u32)> {
     entries
 }
 
-/// Returns true if the current umask makes new files world-readable. Otherwise the test would pass trivially.
+/// Returns true if the current umask makes new files world-readable. If it does not, the test of file permissions would
+/// pass trivially.
 fn umask_allows_world_read() -> bool {
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let default_directory = directory.path().join("usual");

@@ -130,7 +130,7 @@ fn demo_survives_loss_of_any_node() -> TestResult {
     Ok(())
 }
 
-/// The demo has five sites on three nodes.
+/// The demo has five sites on three nodes, so replicas on different sites could still end up on the same node.
 #[test]
 fn replicas_of_new_tables_are_on_different_nodes() -> TestResult {
     let demo = Demo::start()?;

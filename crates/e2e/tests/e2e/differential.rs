@@ -11,7 +11,7 @@ use atoll_e2e::rng::Rng;
 use atoll_e2e::server::{Atoll, PostgreSql, Server};
 use std::time::{Duration, Instant};
 
-/// A family of generated programs.
+/// A family of generated programs. A program is a list of SQL statements that is derived from a seed.
 struct ProgramFamily {
     /// Generates the program for a seed.
     generate: fn(u64) -> Program,

@@ -1,5 +1,5 @@
-//! Tests for `atoll-client` against a three-node cluster, and for the setting `atoll.forwarding`, by which a node
-//! reports to the driver that its routing map is stale.
+//! Tests for the driver `atoll-client` against a three-node cluster, and for the setting `atoll.forwarding`. With that
+//! setting, a node tells the driver that its map of which node stores which rows is stale.
 
 use atoll_client::tokio_postgres::{Config, NoTls};
 use atoll_client::{Client, Error, Key, Options};

@@ -310,8 +310,8 @@ fn node_reports_full_disk() -> TestResult {
     let mut rows = RowTracker { acknowledged: 0 };
     (1..=3).try_for_each(|node_id| rows.insert(&cluster, node_id))?;
 
-    // Free space is below the reserve for cluster metadata. Row writes fail, but the node still takes part in the
-    // cluster.
+    // The remaining free space is less than the amount reserved for cluster metadata. Row writes fail, but the node
+    // still takes part in the cluster.
     disk.fill(64)?;
     with_concurrent_writes(&mut cluster, &[1, 2], |cluster| {
         rows.assert_inserts_rejected(cluster, &disk, &[1, 3])?;

@@ -110,7 +110,7 @@ fn unreadable_file_error_names_the_cause() {
     assert_eq!(query_scalar(&server, "SELECT string_agg(id::text, ' ') FROM people"), "1");
 }
 
-/// The expected rows of `query_people` after a successful load.
+/// The expected result of `query_people` after a successful load.
 const EXPECTED_PEOPLE: &str = "1/Zoë/1234.5 2/€/-";
 
 fn query_people(server: &Atoll) -> String {
@@ -120,7 +120,7 @@ fn query_people(server: &Atoll) -> String {
     )
 }
 
-/// Empties `query_people` and loads `content` into it. Returns whether the load succeeded, and its output.
+/// Empties the table `people` and loads `content` into it. Returns whether the load succeeded, and its output.
 fn reload(server: &Atoll, format: &str, content: &[u8], flags: &str) -> (bool, String) {
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let file = directory.path().join(format!("people.{format}"));

@@ -123,7 +123,8 @@ fn first_foreign_key_to_blobs_requires_references_privilege() {
     }
 }
 
-/// Creates a table whose split point and salted key both begin with `secret`.
+/// Creates a table whose split point and salted key (a hot key whose rows are spread over several buckets) both begin
+/// with `secret`.
 fn split_and_salt(admin: &mut Client) {
     for sql in [
         "CREATE TABLE t (k text, n int, PRIMARY KEY (k, n)) PARTITION BY RANGE (k)",

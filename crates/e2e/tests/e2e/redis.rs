@@ -40,7 +40,8 @@ fn results_are_correct_despite_cache_server_faults() {
     for n in 1..=6 {
         run(&mut client, &format!("UPDATE here SET n = {n}; UPDATE there SET n = {n}"));
         match n {
-            // Version numbers start over after a restart, while Redis still has entries with the old ones.
+            // Restart Atoll. The data version numbers that validate cached results then start over, while Redis still
+            // has entries with the old numbers.
             2 | 3 => {
                 atoll.restart().expect("server should restart");
                 client = connect(&atoll);

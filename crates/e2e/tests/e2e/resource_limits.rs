@@ -66,7 +66,8 @@ fn exponential_statements_are_rejected() {
 #[test]
 fn statement_timeout_interrupts_planning() {
     let (_atoll, mut client) = start();
-    // The plan has thousands of nodes. PREPARE only plans, and never yields to a timer.
+    // The plan has thousands of nodes. PREPARE only plans and never yields to the runtime, so a timer alone could not
+    // interrupt it.
     let prepare = format!("PREPARE p AS {}", doubling_cte_query(11));
     run(&mut client, "SET statement_timeout = 1");
     assert_eq!(expect_sql_error(&mut client, &prepare).0, "57014");
@@ -96,12 +97,13 @@ fn huge_results_are_rejected_before_they_are_built() {
     ] {
         assert_too_large(&mut client, sql);
     }
-    // The memory pool counts the delimiters too, and may be exhausted first.
+    // Either error is valid, because the memory pool counts the delimiters too and may be exhausted before the size
+    // limit is reached.
     let long_delimiter_sql =
         "SELECT string_agg(g::text, repeat('x', 10000) ORDER BY g) FROM generate_series(1, 1000000) g";
     let (sqlstate, message) = expect_sql_error(&mut client, long_delimiter_sql);
     assert!(matches!(sqlstate.as_str(), "54000" | "53200"), "{sqlstate}: {message}");
-    // The limit is on the result, not on the worst case.
+    // The limit applies to the actual size of the result, not to its worst-case size.
     assert_eq!(rows(&mut client, "SELECT length(replace(repeat('a', 100000), 'x', repeat('b', 100000)))"), ["100000"]);
     let string_agg_sql = "SELECT length(string_agg(s, repeat('-', 100) ORDER BY id)) FROM t";
     assert_eq!(rows(&mut client, string_agg_sql), ["104"]);

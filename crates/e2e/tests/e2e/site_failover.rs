@@ -24,7 +24,7 @@ const READ_BOTH_SQL: &str = "SELECT here.n, there.n FROM here JOIN there USING (
 /// Statements that update the row on each site.
 const CHANGES: [&str; 2] = ["UPDATE here SET n = n + 1", "UPDATE there SET n = n + 1"];
 
-/// Atoll with two external databases, the sites `near` and `far_address`. The site `far_address` is reached through a forwarder that
+/// Atoll with two external databases, the sites `near` and `far`. The site `far` is reached through a forwarder that
 /// can be redirected.
 struct Fixture {
     atoll: Atoll,
@@ -88,8 +88,9 @@ fn is_commit_visible(client: &mut Client) -> bool {
     }
 }
 
-/// Redirects the site to the standby before promoting it. Until then, the standby has the prepared transaction but does
-/// not list it.
+/// Checks that a decided commit reaches the standby that replaces a failed primary. The site is redirected to the
+/// standby before the standby is promoted. Until the promotion, the standby has the prepared transaction but does not
+/// list it.
 fn check_commit_reaches_standby(restarts_atoll: bool) {
     let primary = PostgreSql::start();
     let standby = Standby::start(&primary);

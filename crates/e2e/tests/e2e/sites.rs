@@ -1,5 +1,5 @@
-//! End-to-end tests for external databases as sites: adopting tables, importing schemas, altering sites, and inspecting
-//! and resolving distributed transactions. No site password may ever be displayed.
+//! End-to-end tests for external databases as sites: adopting their existing tables as fragments, importing schemas,
+//! altering sites, and inspecting and resolving distributed transactions. No site password may ever be displayed.
 
 use atoll_e2e::server::{Atoll, Crash as _, PostgreSql, Server, atoll_command};
 use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};

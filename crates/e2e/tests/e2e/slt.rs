@@ -1,4 +1,5 @@
-//! Runs the scripts in `tests/slt` on PostgreSQL and on Atoll under each layout.
+//! Runs the sqllogictest scripts in `tests/slt` on PostgreSQL, and on Atoll under each layout. A layout is a way of
+//! distributing a script's tables over sites.
 //!
 //! By default, every script runs on PostgreSQL, on one site, and under a third of the other layouts. With
 //! `ATOLL_TEST_THOROUGH` or `ATOLL_SLT`, it runs under all of them.
@@ -216,8 +217,8 @@ fn mixed_engines() {
     });
 }
 
-/// The scripts' tables are small, so with embedded sites most of their queries would otherwise use the small-plan fast
-/// path and bypass the planner.
+/// Runs the scripts with small plans, the fast path for queries over few rows, turned off. The scripts' tables are
+/// small, so with embedded sites most of their queries would otherwise take that path and bypass the planner.
 #[test]
 fn without_small_plans() {
     on_fresh_servers(

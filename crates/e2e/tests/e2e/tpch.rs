@@ -126,7 +126,8 @@ fn load(server: &dyn Server, is_distributed: bool) -> Client {
     client
 }
 
-/// Returns the statements of a query, each with a flag that is true if it returns the result.
+/// Returns the statements of a TPC-H query, each with a flag that is true for the statement that returns the query's
+/// result.
 fn statements(number: usize) -> Vec<(String, bool)> {
     let mut text = query(number as i32)
         .expect("query number should be between 1 and 22")

@@ -17,7 +17,7 @@ const BATCH_ROWS: usize = 8192;
 const BATCH_BYTES: usize = 16 << 20;
 /// Maximum length of a record, in bytes.
 pub(super) const MAX_RECORD: usize = 256 << 20;
-/// Bytes to scan for a line feed before treating carriage returns as line endings.
+/// The number of bytes to scan for a line feed before treating carriage returns as line endings.
 const LINE_ENDING_SCAN_BYTES: usize = 64 << 10;
 /// Maximum number of input characters quoted in an error's context.
 const MAX_EXCERPT_CHARS: usize = 100;
@@ -277,7 +277,7 @@ impl Decoder {
         }
     }
 
-    /// Decodes one complete record, given without its newline.
+    /// Decodes one complete record, which is passed without its newline.
     fn decode_record(&mut self, record: &[u8]) -> Result<(), CopyError> {
         let crlf = *self.crlf.get_or_insert(record.last() == Some(&b'\r'));
         let body = match record {
@@ -323,8 +323,8 @@ impl Decoder {
             (LineEnding::Cr, _) if self.find_terminator(b'\n', CsvScan::default(), body).0.is_some() => {
                 ("newline", "\\n")
             }
-            // No quote is open at the end of a CSV record. In text format, an odd number of backslashes escapes the
-            // carriage return.
+            // A CSV record ends outside quotes, so its final carriage return is unquoted. In text format, an odd number
+            // of backslashes escapes the carriage return.
             (LineEnding::Lf, [rest @ .., b'\r'])
                 if csv || rest.iter().rev().take_while(|b| **b == b'\\').count().is_multiple_of(2) =>
             {

@@ -1,4 +1,5 @@
-//! `POST /cluster/actions/…`: HTTP equivalents of the SQL statements that split, merge, salt and move fragments.
+//! `POST /cluster/actions/…`: HTTP equivalents of the SQL statements that split, merge and move fragments, and that
+//! salt a hot key (spread its rows over several fragments).
 //!
 //! Invariant: the response contains the executed statement and the table's resulting fragments, each with the number
 //! that identifies it in the next request.
@@ -232,8 +233,8 @@ fn number_fragments(catalog: &Catalog, table: &Table) -> Vec<Numbered> {
     sorted_fragments(table).into_iter().enumerate().map(describe).collect()
 }
 
-/// Sorts a table's fragments so that the two halves of a split fragment take its position. List, default and bucket
-/// fragments come last, in creation order.
+/// Sorts a table's fragments so that the two halves of a split fragment appear where the original fragment was. List,
+/// default and bucket fragments come last, in creation order.
 fn sorted_fragments(table: &Table) -> Vec<&Fragment> {
     // Each split partitions rows by one more bit of the hash, starting with the least significant.
     let sort_key = |modulus: u32, remainder: u32| {

@@ -85,7 +85,8 @@ pub(super) async fn add(
     // Run in a separate task, so that a client disconnect cannot interrupt the row write or the cleanup.
     let insert_result = tokio::spawn(async move {
         let insert_result = insert_blob_row(&*database, startup, &blob, site.as_ref()).await;
-        // If the commit outcome is unknown, keep the object. The sweeper removes it later if no row refers to it.
+        // If the commit outcome is unknown, keep the object. The background cleanup removes it later if no row refers
+        // to it.
         let is_outcome_unknown = insert_result.as_ref().is_err_and(|error| error.outcome() == Outcome::Indeterminate);
         if !matches!(insert_result, Ok(None)) && !is_outcome_unknown {
             let _ = store.remove(&blob.object).await;

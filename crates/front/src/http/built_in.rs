@@ -1,5 +1,5 @@
-//! Shared code for the built-in routes `/data/…` and `/cluster/actions/…`. An endpoint at the same path takes
-//! precedence.
+//! Shared code for the built-in routes `/data/…` and `/cluster/actions/…`. An endpoint (a user-defined route) at the
+//! same path takes precedence.
 //!
 //! Invariants: each request runs one SQL statement with the caller's privileges. Identifiers come from the catalog and
 //! are quoted. Request values are passed as parameters or quoted literals. Unrecognized parameters are rejected.

@@ -59,7 +59,7 @@ pub(super) async fn file(uri: Uri) -> Result<Response, HttpError> {
     Ok((headers, *text).into_response())
 }
 
-/// Redirects browsers from `/` to the console, unless an endpoint serves that path.
+/// Redirects browsers from `/` to the console, unless a user-defined endpoint serves that path.
 pub(super) async fn redirect_browsers(request: Request, next: Next) -> Response {
     let accepted = request.headers().get(header::ACCEPT).and_then(|accepted| accepted.to_str().ok());
     let is_browser = request.method() == Method::GET && accepted.is_some_and(|accepted| accepted.contains("text/html"));

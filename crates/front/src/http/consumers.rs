@@ -1,6 +1,6 @@
-//! Renders consumer metrics in the Prometheus text format.
+//! Renders the metrics of event consumers in the Prometheus text format.
 //!
-//! Invariant: the series are rebuilt from the current consumers for each scrape, so a dropped consumer leaves none
+//! Invariant: the series are rebuilt from the current consumers for each scrape, so a dropped consumer leaves no series
 //! behind.
 
 use atoll_ports::session::ConsumerMetrics;

@@ -1,7 +1,8 @@
-//! Cross-origin resource sharing (CORS): lets pages of configured origins call an application's routes.
+//! Cross-origin resource sharing (CORS): lets web pages from the configured origins call an application's routes.
 //!
-//! Invariant: a listed origin can use endpoints and blobs, but never SQL, `/data` or the administrative routes. On a
-//! server without passwords, a page's requests run as the superuser, so only the set of allowed routes restricts them.
+//! Invariant: a listed origin can use endpoints (user-defined routes) and blobs, but never SQL, `/data` or the
+//! administrative routes. On a server without passwords, a page's requests run as the superuser, so the set of allowed
+//! routes is the only restriction on those requests.
 
 use super::{idempotency, session_context};
 use atoll_model::{Error, ErrorKind};
@@ -120,8 +121,8 @@ pub(super) fn is_allowed(request: &Request) -> bool {
 /// # Errors
 /// 42501 for a cross-origin request from an allowed origin.
 pub(super) fn reject(request: &Request) -> Result<(), Error> {
-    // The server's own origin may be listed too, so exempt same-origin requests. Only the browser can set this header,
-    // not the page.
+    // The server's own origin may be listed too, so exempt same-origin requests. Only the browser can set
+    // `Sec-Fetch-Site`, not the page.
     let is_same_origin = request.headers().get("sec-fetch-site").is_some_and(|site| site == "same-origin");
     if !is_allowed(request) || is_same_origin {
         return Ok(());

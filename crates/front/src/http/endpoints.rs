@@ -186,8 +186,8 @@ impl Arguments {
         let takes_whole_body = names().any(|name| definition.is_body(name));
         let needs_body_fields =
             names().any(|name| !definition.is_body(name) && !arguments.url_values.contains_key(name));
-        // If the endpoint takes the whole body, it may be an array. An array has no fields, so other parameters stay
-        // unset.
+        // If the endpoint takes the whole body as one parameter, the body may be an array. An array has no fields, so
+        // other parameters stay unset.
         if !takes_whole_body || needs_body_fields && body.get().starts_with('{') {
             arguments.fields = serde_json::from_str(body.get())
                 .map_err(|_| Error::new(ErrorKind::InvalidText, "request body must be a JSON object"))?;

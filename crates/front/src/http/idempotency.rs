@@ -18,7 +18,7 @@ pub(super) const HEADER: &str = "idempotency-key";
 /// The response header that marks a replayed response.
 pub(super) const REPLAYED_HEADER: &str = "idempotency-replayed";
 
-/// The name under which keys of `POST /query` are stored. No endpoint can have it.
+/// The endpoint name under which the keys of `POST /query` are stored. No user-defined endpoint can have this name.
 pub(super) const QUERY_ENDPOINT: &str = "POST /query";
 
 /// Maximum length of a key, in bytes.
@@ -71,8 +71,8 @@ pub(super) struct IdempotentRequest {
 }
 
 impl IdempotentRequest {
-    /// Creates an idempotent request from the header value `parse_key`. The strings in `content_parts` are hashed to identify
-    /// the request's content.
+    /// Creates an idempotent request from the header value `parse_key`. The strings in `content_parts` are hashed to
+    /// identify the request's content.
     ///
     /// # Errors
     /// 22023 for an invalid key.
@@ -110,7 +110,7 @@ impl IdempotentRequest {
     /// 22023 if the key was used for a different request.
     pub(super) async fn find_response(&self, session: &mut dyn Session) -> Result<Option<QueryAnswer>> {
         let stored = session.find_stored_response(&self.parse_key).await?;
-        // Discard the lookup's usage, so that its site is not listed in `executed_on`.
+        // Discard the usage statistics of this lookup, so that the site that it read is not listed in `executed_on`.
         session.take_usage();
         let Some(stored) = stored else { return Ok(None) };
         if stored.request != self.request_digest {

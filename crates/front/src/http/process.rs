@@ -37,8 +37,8 @@ pub trait Process: Send + Sync {
         Err(standalone_error("elect a coordinator"))
     }
 
-    /// Returns the replica groups after at most a short wait. If a group's driver does not respond, the group has epoch
-    /// 0 and its `problem` reports the timeout.
+    /// Returns the replica groups after at most a short wait. If a group's driver (the task that runs its log and
+    /// elections) does not respond, the group has epoch 0 and its `problem` reports the timeout.
     async fn groups(&self) -> Vec<GroupInfo> {
         vec![]
     }

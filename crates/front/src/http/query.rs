@@ -328,8 +328,8 @@ async fn run_with_options(
     }
     let mut result = run_statements(queries, session, canceller, steps).await?;
     if options.wants_timestamp {
-        // Allocate before the commit, while the rows are still locked, so that the next writer gets a greater
-        // timestamp.
+        // Allocate the timestamp before the commit, while the rows are still locked, so that the next writer gets a
+        // greater timestamp.
         result.timestamp = queries.tracer.timestamp(&result.trace).await;
     }
     if let Some(returns) = options.returns {

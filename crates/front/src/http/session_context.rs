@@ -1,5 +1,6 @@
 //! Session state that a client passes between requests, possibly to different nodes: the session clock, and the request
-//! ID of a retried write.
+//! ID of a retried write. The session clock summarizes the versions of leaderless rows that the client has read or
+//! written.
 //!
 //! Invariant: each request runs in its own session, and these values are applied as session settings before its first
 //! statement. Error responses also carry the clock, because a write may have been applied despite error 40003.

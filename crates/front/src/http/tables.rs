@@ -1,6 +1,7 @@
 //! The sizes of tables in `/metrics`.
 //!
-//! Invariant: the series are rendered for each request and never registered, so a dropped table leaves none behind.
+//! Invariant: the series are rendered for each request and never registered with the metrics recorder, so a dropped
+//! table leaves no series behind.
 
 use super::groups::{Metric, label, write_series};
 

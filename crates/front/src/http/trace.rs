@@ -1,7 +1,7 @@
 //! Tracks the sites that a request used, and allocates the timestamp of its writes.
 //!
-//! Invariant: neither task can cause a request to fail. Resolving the site names needs no remote call unless the
-//! request used a replica group.
+//! Invariant: neither the tracking nor the allocation can cause a request to fail. Resolving the site names needs no
+//! remote call unless the request used a replica group.
 
 use super::process::Process;
 use crate::metrics::StatementKind;

@@ -2,7 +2,8 @@
 //!
 //! Invariant: responses are sent in order and in as few writes as possible. They are buffered until the client may be
 //! waiting for them (ReadyForQuery, Flush), the buffer exceeds [`SEND_THRESHOLD`], or the connection has to wait for
-//! the engine. Buffers are bounded: a client that does not read blocks the statement that produces its rows.
+//! the engine. Output that is ready to be sent is called *due*. Buffers are bounded: a client that does not read blocks
+//! the statement that produces its rows.
 
 use super::frontend::{self, Frame};
 use super::stop::Stop;

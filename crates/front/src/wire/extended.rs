@@ -169,7 +169,8 @@ impl Connection {
             .map(|(i, (bytes, ty))| {
                 let format = bind.formats.of(i);
                 let unsupported = matches!(&statement, Statement::Prepared(_, unsupported) if unsupported.contains(&i));
-                // Decoding the binary data as text would produce a different value than the client sent.
+                // The parameter's type is unsupported, so it was inferred as text. Decoding its binary data as text
+                // would produce a different value than the client sent.
                 let value = if unsupported && format == Format::Binary && *ty == SqlType::Text && bytes.is_some() {
                     Err(Error::unsupported("binary format is not supported for the type of this parameter")
                         .hint("Send the value in text format."))

@@ -1,7 +1,7 @@
 //! The server side of SCRAM-SHA-256 (RFC 5802 and RFC 7677), without channel binding.
 //!
-//! Invariant: an unknown user goes through the full exchange, with a salt derived from the user name, and fails only at
-//! the end. The exchange does not reveal whether a user exists.
+//! Invariant: an unknown user goes through a full *mock* exchange, with a salt derived from the user name, which fails
+//! only at the end. The exchange does not reveal whether a user exists.
 
 use atoll_ports::scram::{ITERATIONS, KEY_LEN, NoRandomness, Verifier, constant_time_eq, hash, random, sign};
 use base64::Engine as _;
@@ -56,8 +56,8 @@ impl Exchange {
 
     fn with_nonce(verifier: Verifier, is_mock: bool, client_first: &str, nonce: &str) -> Result<Exchange, ScramError> {
         let malformed = ScramError::Malformed;
-        // The gs2-header holds the channel binding flag and the authorization identity, which PostgreSQL does not
-        // support either.
+        // The gs2-header holds the channel binding flag and the authorization identity. As in PostgreSQL, authorization
+        // identities are not supported.
         let mut parts = client_first.splitn(3, ',');
         let (Some(flag), Some(identity), Some(bare)) = (parts.next(), parts.next(), parts.next()) else {
             return Err(malformed("incomplete SCRAM client-first message"));

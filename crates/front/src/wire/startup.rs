@@ -27,7 +27,8 @@ use tokio_rustls::TlsAcceptor;
 const SSL_REQUEST: i32 = 80_877_103;
 const GSS_REQUEST: i32 = 80_877_104;
 const CANCEL_REQUEST: i32 = 80_877_102;
-/// The first byte of a TLS handshake. No valid startup packet is long enough to begin with it.
+/// The first byte of a TLS handshake. A startup packet cannot begin with it, because its length field would then exceed
+/// the maximum.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Maximum size of a password or SASL message.
 const MAX_SASL_BYTES: usize = 16 << 10;
@@ -188,7 +189,8 @@ async fn negotiate(
 /// Parses the parameters that follow the version in a startup packet. Also returns the unrecognized protocol options.
 ///
 /// # Errors
-/// 08P01 or 22021 for a malformed packet, 0A000 for a replication connection, or 42601 for malformed `parse_options`.
+/// 08P01 or 22021 for a malformed packet, 0A000 for a replication connection, or 42601 for a malformed `options`
+/// parameter.
 pub(super) fn parse_startup_parameters(body: &[u8]) -> Result<(Startup, Vec<&str>), Error> {
     let mut fields = Fields::new(body);
     let mut startup = Startup::default();
@@ -214,7 +216,7 @@ pub(super) fn parse_startup_parameters(body: &[u8]) -> Result<(Startup, Vec<&str
     Ok((startup, unknown))
 }
 
-/// Parses the settings in the `parse_options` startup parameter (`-c name=value`, `--name=value`), which libpq takes from
+/// Parses the settings in the `options` startup parameter (`-c name=value`, `--name=value`), which libpq takes from
 /// `PGOPTIONS`.
 fn parse_options(text: &str) -> Result<Vec<(String, String)>, Error> {
     let mut words = Vec::new();

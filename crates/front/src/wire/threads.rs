@@ -33,7 +33,8 @@ const TICK: Duration = Duration::from_millis(100);
 /// Consecutive ticks without idle time after which a thread counts as fully loaded, even if other processes leave it
 /// little CPU time.
 const SATURATED_TICKS: u32 = 10;
-/// Ticks to wait after a migration before starting another, so that the loads of both threads can be measured.
+/// The number of ticks to wait after a migration before starting another, so that the new loads of both threads can be
+/// measured.
 const COOLDOWN_TICKS: u32 = 12;
 
 // Loads are in thousandths of a CPU.
@@ -55,7 +56,7 @@ pub(super) struct ConnectionThreads {
 struct Thread {
     handle: Handle,
     connections: AtomicUsize,
-    /// Wakes the load monitor when an idle thread gets a connection.
+    /// Wakes the thread's load monitor when the thread gets its first connection or becomes the target of a migration.
     wake_monitor: Notify,
     load: AtomicU32,
     /// The number of ticks so far.
@@ -141,7 +142,7 @@ impl Drop for ConnectionThreads {
     }
 }
 
-/// Runs a connection's task on its assigned thread, and respawns it there whenever the assignment changes.
+/// Runs a connection's task on its assigned thread, and respawns it on the new thread whenever the assignment changes.
 fn spawn_on_assigned_thread(
     tasks: TaskTracker,
     placement: Arc<ThreadPlacement>,
@@ -221,8 +222,8 @@ async fn monitor_load(all: Arc<[Thread]>, thread_index: usize) {
         let migration =
             |active_connections| planned_migration(&loads, thread_index, active_connections).filter(|_| cooldown == 0);
         if let Some(Migration { to, count, load }) = thread.begin_tick(migration) {
-            // Charge the load to the target now. Otherwise other threads might also choose that target before it has
-            // measured the increase.
+            // Add the migrating load to the target thread's load now. Otherwise other threads might also choose that
+            // target before it has measured the increase.
             all[to].load.fetch_add(load, Relaxed);
             all[to].wake_monitor.notify_one();
             if count < usize::MAX {
@@ -267,7 +268,7 @@ fn planned_migration(loads: &[u32], thread_index: usize, active_connections: usi
         return (active_connections > 1 && half > MIN_IMBALANCE / 2).then_some(Migration { to, count, load: half });
     }
     let to = loads[..thread_index].iter().position(|other| other + load < CONSOLIDATION_THRESHOLD)?;
-    // Idle connections migrate when they next become active.
+    // Migrate all connections (`usize::MAX`). Idle connections migrate when they next become active.
     Some(Migration { to, count: usize::MAX, load: if active_connections > 0 { load } else { 0 } })
 }
 

@@ -1,4 +1,4 @@
-//! Tests of how HTTP presents the state that replica group drivers report.
+//! Tests of how the HTTP API presents the state of replica groups.
 
 use crate::http::{JSON, request_json, start_front_with_process};
 use crate::request::request;

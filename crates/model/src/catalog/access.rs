@@ -33,7 +33,7 @@ pub struct Role {
     pub superuser: bool,
     /// SCRAM-SHA-256 verifier, if a password is set.
     pub password: Option<String>,
-    /// True if the role has the privileges of the roles that it belongs to without `SET ROLE`.
+    /// True if the role automatically has the privileges of the roles that it belongs to, without running `SET ROLE`.
     #[serde(default = "default_true")]
     pub inherit: bool,
     /// True if the role can create, alter and drop non-superuser roles.

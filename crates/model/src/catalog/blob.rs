@@ -1,6 +1,8 @@
 //! Blobs: documents, images, videos and other content that is too large for a row.
 //!
-//! Invariants: a blob's ID is the digest of its content, so a blob is immutable. Its row is written after its object
+//! A blob consists of an object, which holds the content, and a row in the metadata table.
+//!
+//! Invariants: a blob's ID is the digest of its content, so a blob is immutable. The row is written after the object
 //! and deleted before it, so every blob that has a row also has its content.
 
 /// The name of the blob metadata table. Other tables reference blobs by its primary key.

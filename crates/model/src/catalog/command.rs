@@ -101,7 +101,8 @@ pub enum CatalogCommand {
         /// The fragment.
         fragment: String,
     },
-    /// Promotes joining replicas to serving replicas. The caller must have completed their backfill.
+    /// Promotes joining replicas (those being backfilled) to serving replicas. The caller must have completed their
+    /// backfill.
     #[serde(rename = "PromoteCopy")]
     PromoteReplica {
         /// The table.
@@ -125,8 +126,8 @@ pub enum CatalogCommand {
         /// The site.
         site: String,
     },
-    /// Records that a site has lost committed writes. Its replicas become stale, and fragments with no other replica
-    /// become lost.
+    /// Records that a site has lost committed writes. Its replicas become stale. A fragment that has no other serving
+    /// replica is marked lost, and cannot be read or written until the loss is accepted.
     #[serde(rename = "LoseSite")]
     MarkSiteDataLost {
         /// The site.
@@ -151,7 +152,7 @@ pub enum CatalogCommand {
         /// The site of the replica that is kept.
         site: String,
     },
-    /// A step of a repartition: a split, a merge, or salting a key.
+    /// A step of a repartition: a split, a merge, or salting a key (spreading its rows over several fragments).
     #[serde(rename = "Succession")]
     Repartition {
         /// The root table of the co-located group.

@@ -4,8 +4,8 @@
 //! - An endpoint's name is its method and path. Endpoints share the namespace of relations, because their owners and
 //!   privileges are stored in the same way.
 //! - No two endpoints match the same requests with equal priority.
-//! - A request under `/data` or `/cluster` reaches an endpoint only while an administrator owns it. This is checked for
-//!   each request, because owners and their memberships can change.
+//! - An endpoint can shadow the built-in routes under `/data` or `/cluster` only while an administrator owns the
+//!   endpoint. This is checked for each request, because owners and their memberships can change.
 
 use super::{Catalog, NamedObject};
 use crate::{Error, ErrorKind, RelationId, Result, SqlType};

@@ -28,7 +28,8 @@ pub struct GroupOptions {
 pub enum Quorum {
     /// More than half of the members.
     Majority,
-    /// The first `failures + 1` members to respond (`quorum 'cabinet'`).
+    /// The first `failures + 1` members to respond, as in the Cabinet weighted consensus algorithm
+    /// (`quorum 'cabinet'`).
     Cabinet {
         /// The number of member failures to tolerate.
         failures: usize,

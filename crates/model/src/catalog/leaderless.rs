@@ -4,7 +4,7 @@ use super::{Replication, Table};
 use crate::{ColumnId, SiteId};
 use serde::{Deserialize, Serialize};
 
-/// The name of the column that exposes a row's siblings in a table with [`Conflict::Vector`].
+/// The name of the column that exposes a row's siblings (its concurrent versions) in a table with [`Conflict::Vector`].
 pub const SIBLINGS_COLUMN: &str = "atoll_siblings";
 
 /// The replication options of a leaderless table.
@@ -14,7 +14,7 @@ pub struct LeaderlessOptions {
     pub write_quorum: u32,
     /// The number of replicas whose writes a statement is guaranteed to see.
     pub read_quorum: u32,
-    /// True if a site without a replica may accept writes on behalf of one that is down.
+    /// True if a site without a replica may accept writes on behalf of a replica that is down.
     pub sloppy_quorum: bool,
     /// The resolution policy for concurrent writes.
     pub conflict: Conflict,
@@ -43,7 +43,7 @@ impl Default for LeaderlessOptions {
 pub enum Conflict {
     /// Last writer wins. The row is the latest INSERT or DELETE, combined with the latest UPDATE of each column.
     Lww,
-    /// The latest version is the row, and concurrent versions are exposed as its siblings.
+    /// Reads return the latest version of the row, and expose concurrent versions as its siblings.
     Vector,
     /// The row exists unless all concurrent versions delete it. Counters are summed, sets are unioned, and other
     /// columns take the latest value.

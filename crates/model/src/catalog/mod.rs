@@ -40,10 +40,11 @@ use std::sync::Arc;
 /// The latest version of the catalog's serialized format. Readers reject catalogs with a later version.
 ///
 /// - 2 adds owners and privileges, which an older reader would silently discard.
-/// - 3 adds endpoints, topics, consumers, materialized views, the result cache, blobs and services.
+/// - 3 adds endpoints, topics, consumers, materialized views, the result cache, blobs and services (non-relational
+///   sites).
 /// - 4 adds replica groups.
 /// - 5 adds leaderless tables, repartitioning, salted keys and `auto_split`.
-/// - 6 adds lost fragments.
+/// - 6 adds lost fragments, which have no up-to-date replica left.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
 pub const CATALOG_FORMAT: u32 = 6;
@@ -305,7 +306,8 @@ impl Catalog {
         self.service_of(SiteEngine::S3)
     }
 
-    /// Returns the first service with the given engine. Only Kafka can have more than one.
+    /// Returns the first service with the given engine. A catalog can have several Kafka services, but at most one of
+    /// each other engine.
     pub fn service_of(&self, engine: SiteEngine) -> Option<&Site> {
         self.services.values().map(|site| &**site).find(|site| site.engine == engine)
     }

@@ -1,9 +1,9 @@
-//! Repartitioning, which replaces *source* fragments with *target* fragments. Splitting, merging, salting a key and
-//! unsalting a key are each one repartition.
+//! Repartitioning, which replaces *source* fragments with *target* fragments. Splitting, merging, salting a key
+//! (spreading its rows over several fragments) and unsalting a key are each one repartition.
 //!
 //! Invariants:
 //! - The targets cover exactly the same rows as the sources.
-//! - Until the switch, targets are written but never read.
+//! - Targets are written but never read until the *switch*, the final step in which they replace the sources.
 //! - Co-located tables are repartitioned together, with the same positions and sites, and have at most one repartition
 //!   in progress.
 
@@ -85,7 +85,7 @@ pub enum RepartitionStep {
         #[serde(rename = "down")]
         down_sites: Vec<SiteId>,
     },
-    /// Replaces the sources with the targets. The caller must have completed their backfill.
+    /// Replaces the sources with the targets. The caller must have completed the backfill of the targets.
     Switch,
     /// Aborts the repartition and drops the targets.
     #[serde(rename = "GiveUp")]
@@ -121,8 +121,8 @@ impl Table {
     /// Returns true if writers cannot keep the targets up to date. The switching transaction then fills the targets
     /// while writes are blocked.
     pub fn fills_targets_under_lock(&self) -> bool {
-        // Either the target depends on a parent row that the writer has not locked, or replicas receive rows from each
-        // other rather than from writers.
+        // In an indirectly derived table, a row's target depends on a parent row that the writer has not locked. In a
+        // leaderless table, replicas receive rows from each other rather than from writers.
         matches!(self.fragmentation, Fragmentation::Derived { direct: false, .. }) || self.leaderless().is_some()
     }
 }

@@ -7,8 +7,8 @@
 //!   pending events. The other holds dead-lettered events and their errors.
 //! - An event is pending from the commit that inserts it until the commit that stores the consumer's results.
 //!
-//! The table of a broker-backed topic only defines its columns and privileges. The tables of its consumers store the
-//! next offsets and complete dead-lettered records.
+//! If a message broker stores a topic's events, the topic's table only defines the columns and privileges. Each
+//! consumer's two tables then store the next offset of each partition and full copies of the dead-lettered records.
 
 use super::{Catalog, NewColumn, NewForeignKey, NewFragmentation, NewTable, ReferentialAction};
 use crate::{RelationId, SqlType};

@@ -1,5 +1,7 @@
 //! A table's fragment list, with an index that finds a row's fragment without a linear scan.
 //!
+//! The list may include *buckets*: fragments that share the rows of one *salted* fragmentation key.
+//!
 //! Invariant: the index always matches the list. It is built on the first lookup and discarded whenever the list is
 //! borrowed mutably.
 
@@ -91,8 +93,8 @@ impl Fragments {
         !self.index().buckets.is_empty()
     }
 
-    /// Returns the position of a row's fragment, given its fragmentation key and table key. `row_key` is only used for
-    /// a salted key, for which the result is `None` without it.
+    /// Returns the position of a row's fragment, given its fragmentation key `key` and its table key `row_key`.
+    /// `row_key` is only needed if `key` is salted. In that case, the result is `None` if `row_key` is empty.
     pub fn find(&self, key: &[&Value], row_key: &[&Value]) -> Option<usize> {
         let buckets = self.buckets_of(key);
         match (buckets.len() as u64, row_key) {

@@ -18,14 +18,14 @@ impl Dot {
     pub const ZERO: Dot = Dot { stamp: 0, site: SiteId(0) };
 }
 
-/// A version vector: one number per site, defaulting to 0. In a row's version the numbers are stamps. In a replica's
-/// state they are *positions* (commit timestamps).
+/// A version vector: one number per site, defaulting to 0. In a row's version, the numbers are the `stamp` values of
+/// dots. In a replica's state, they are *positions* (commit timestamps).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Clock(Vec<(SiteId, u64)>);
 
 impl Clock {
-    /// The pseudo-origin, in a replica's clock, of the rows that a split or merge loaded into the fragment. No real
-    /// site has this ID.
+    /// A pseudo-site. A replica's clock treats it as the origin of the rows that a split or merge loaded into the
+    /// fragment. No real site has this ID.
     pub const BASE: SiteId = SiteId(0);
 
     /// Returns the entry for `site`.

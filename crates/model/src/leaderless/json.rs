@@ -1,4 +1,4 @@
-//! Converts rows to `jsonb`, for siblings and lost updates.
+//! Converts rows of leaderless tables to `jsonb`, to show siblings (concurrent versions of a row) and lost updates.
 
 use super::Rules;
 use super::version::ColumnResolution;

@@ -1,4 +1,7 @@
-//! The replication state of a replica, and the transfer messages with which it brings another replica up to date.
+//! The replication state of a replica of a leaderless table, and the transfer messages with which it brings another
+//! replica up to date.
+//!
+//! A *position* is a `Clock` that holds a commit timestamp for each site at which changes originate.
 //!
 //! These types are stored and sent in `postcard` encoding, so their fields are part of the storage and wire formats.
 
@@ -34,7 +37,7 @@ pub struct ReplicaProgress {
     pub logged_since: Clock,
     /// Every replica has reached this position, so tombstones up to it may be purged.
     pub floor: Clock,
-    /// The highest stamp of any purged tombstone.
+    /// The highest stamp (write time) of any purged tombstone.
     pub max_purged_stamp: u64,
     /// The store's timestamp of the last completed transfer.
     pub merged_at: u64,
@@ -69,7 +72,7 @@ pub enum TransferRequest {
     Since(Clock),
     /// All data, to rebuild the replica from scratch.
     Everything,
-    /// The entire log, for use by a stand-in.
+    /// The entire log. Requested by a stand-in, which stores changes for a replica that is down.
     Log,
 }
 
@@ -80,7 +83,8 @@ pub struct TransferHeader {
     pub progress: ReplicaProgress,
     /// The table definition with which the sender read the data.
     pub fingerprint: SchemaFingerprint,
-    /// True if the sender's log did not reach back far enough, so all rows are sent, without their origins.
+    /// True if the sender's log did not reach back far enough, so all rows are sent. The items then do not name the
+    /// sites at which their changes originated.
     pub is_full: bool,
 }
 

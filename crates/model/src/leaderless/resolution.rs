@@ -105,10 +105,12 @@ impl Version {
         self.candidates(rules).max_by_key(|write| write.cell(column))
     }
 
-    /// Returns each site's latest share (its contribution) in each counter.
+    /// Returns each site's latest share in each counter. A share is the total that one site has contributed to the
+    /// counter.
     pub(super) fn shares(&self, select: impl Fn(&Write) -> &Vec<Share>) -> Vec<Share> {
         let mut shares: Vec<Share> = self.0.iter().flat_map(select).copied().collect();
-        // A site has one ordinary share per counter, but a separate record for each undo.
+        // A site has one ordinary share per counter. It also has a separate record for each undo of an increment that
+        // was executed twice.
         let id = |share: &Share| {
             (share.column, share.first_write.site, share.is_record().then_some(share.first_write.stamp))
         };
@@ -121,7 +123,8 @@ impl Version {
     pub(super) fn elements(&self, column: ColumnId) -> Vec<&Element> {
         let mut all: Vec<&Element> = self.0.iter().flat_map(|w| &w.elements).filter(|e| e.column == column).collect();
         if self.0.iter().any(|write| write.row.is_none()) {
-            // The result after a new INSERT must match that of a replica that has already purged the tombstone.
+            // One of the writes is a DELETE, so omit the elements that were added by undone duplicate writes. The
+            // result after a new INSERT must match that of a replica that has already purged the tombstone.
             all.retain(|element| !self.is_undone(element.dot));
         }
         all.sort_unstable();
@@ -159,7 +162,8 @@ impl Version {
                 losses.extend(is_hidden.then(|| (write.dot, loss(write.dot, Operation::Delete, None))));
                 continue;
             };
-            // An undo on a deleted row carries no client-written value.
+            // An undo only reverts a duplicate counter increment. If the row was deleted, no value written by a client
+            // is lost, so report nothing.
             if write.is_undo()
                 && (visible.is_none() || self.0.iter().any(|other| other.follows_purged_tombstone(write.dot)))
             {
@@ -195,7 +199,7 @@ impl Version {
     }
 
     /// Reports the last write as lost, for use when the only replica that has it is abandoned. A deleted row is
-    /// identified by `key`, its storage key, because none of its values remain.
+    /// identified by `key`, its storage key, because none of its column values remain.
     pub fn discard_last_write(&self, rules: Rules<'_>, key: &[u8]) -> Option<DiscardedWrite> {
         let Write { dot, insert_dot, .. } = *self.0.last()?;
         let Some(row) = self.visible_row(rules) else {

@@ -1,5 +1,5 @@
-//! Tests the algebraic laws of versions on histories of three replicas with skewed clocks, and the result of each
-//! conflict policy.
+//! Tests the row versions of leaderless tables: the algebraic laws of `Version::join` on histories of three replicas
+//! with skewed clocks, and the result of each conflict policy.
 
 use super::*;
 use crate::{
@@ -137,7 +137,11 @@ fn lww_resolves_per_column_and_never_mixes_two_inserts() -> Result<()> {
     let tombstone = after_delete(&t, &row, (2, 2))?;
     assert_eq!((visible(&joined(&one, &tombstone)), losses(&t, &joined(&one, &tombstone)).len()), (None, 2));
     let reinserted = joined(&one, &after_write(&t, &tombstone, (2, 3), set(1, 30))?);
-    assert_eq!(visible(&reinserted), Some((Some(30), Some(0))), "the update applied to the deleted row");
+    assert_eq!(
+        visible(&reinserted),
+        Some((Some(30), Some(0))),
+        "an update of the deleted row should not affect the reinserted row"
+    );
     Ok(())
 }
 

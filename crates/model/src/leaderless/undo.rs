@@ -1,8 +1,9 @@
-//! Undoes the counter increment of a request that two replicas have both executed.
+//! Undoes the counter increment of a request that two replicas of a leaderless table have both executed.
 //!
-//! An undo is a write that reduces its site's share of a counter. It also adds an *undo record* to its `removed`
-//! shares, under a site ID that no real site has. In a record, `first_write` identifies the undone write, `stamp`
-//! identifies the undo, and `sum` is the amount. Older releases propagate these records but otherwise ignore them.
+//! A counter consists of *shares*: the total that each site has added. An undo is a write that reduces its own site's
+//! share. It also adds an *undo record* to the write's `removed` list, in the form of a share under a site ID that no
+//! real site has. In a record, `first_write` identifies the undone write, `stamp` identifies the undo, and `sum` is the
+//! amount. Older releases propagate these records but otherwise ignore them.
 //!
 //! Invariant: an undo alone never wins over a DELETE, and an increment that a DELETE has removed is not subtracted a
 //! second time.
@@ -29,8 +30,8 @@ impl Share {
         self.first_write.site.0 & RECORD_BIT != 0
     }
 
-    /// Returns true if this records the undo of an increment that a concurrent DELETE has also removed, as part of
-    /// `deleted`.
+    /// Returns true if `self` is the undo record of an increment that is included in `deleted`, a share that a
+    /// concurrent DELETE has removed.
     pub(super) fn undoes_part_of(&self, deleted: &Share) -> bool {
         !deleted.is_record()
             && self.column == deleted.column
@@ -83,8 +84,8 @@ impl Version {
         self.0.iter().flat_map(|write| &write.removed).any(|record| record.first_write == first_write)
     }
 
-    /// Returns true if the row is deleted despite undos that are concurrent with its DELETEs. This is the case if the
-    /// undos only carry values that a DELETE saw or that a duplicate wrote.
+    /// Returns true if the row stays deleted although undos are concurrent with its DELETEs. This is the case if every
+    /// value in the undos was either seen by a DELETE or written by a duplicate execution of a request.
     pub(super) fn stays_deleted(&self, rules: Rules<'_>) -> bool {
         let deletions = || self.0.iter().filter(|write| write.row.is_none());
         let is_removed = |dot: Dot| self.is_undone(dot) || deletions().any(|deletion| deletion.saw(dot));

@@ -1,8 +1,9 @@
-//! The version of a row: the set of its writes that no other write has superseded.
+//! The version of a row in a leaderless table: the set of its writes that no other write has superseded.
 //!
-//! Each write carries the whole row and a version vector of the writes that it has seen, which it supersedes (a dotted
-//! version vector; Preguiça et al., 2010). Joining two versions therefore works the same for every table. Only
-//! [conflict resolution](super::resolution) depends on the table's policy.
+//! Each write is identified by a *dot*: its time (stamp) and its site. It carries the whole row and a version vector of
+//! the writes that it has seen, which it supersedes (a dotted version vector; Preguiça et al., 2010). Joining two
+//! versions therefore works the same for every table. Only [conflict resolution](super::resolution) depends on the
+//! table's policy.
 //!
 //! Invariant: the writes of a version are mutually concurrent and sorted by dot.
 
@@ -243,8 +244,8 @@ impl Version {
     /// `NotNullViolation` if a set contains NULL. `ProgramLimit` if a set is too large.
     pub fn write(&mut self, rules: Rules<'_>, writer: Writer, row: Option<Row>) -> Result<(Dot, Vec<Increment>)> {
         let Writer { site, now, purged_stamp } = writer;
-        // A row without a version may have had a purged tombstone. The write must win over it, because other replicas
-        // may still have it.
+        // A row without a version may have been deleted earlier, with its tombstone since purged here. The write must
+        // win over that tombstone, because other replicas may still have it.
         let purged_stamp = if self.0.is_empty() { purged_stamp } else { 0 };
         let dot = Dot { stamp: now.max(self.stamp().max(purged_stamp) + 1), site };
         let mut saw = seen_by(&self.0, site);
@@ -322,7 +323,8 @@ impl Version {
             let new_elements: Vec<&str> = texts(&row[position]).collect::<Option<_>>().ok_or_else(null)?;
             let before = self.elements(column);
             let find_existing = |text: &str| before.binary_search_by(|element| element.text.as_str().cmp(text)).ok();
-            // A merged set may exceed the limit, so removing elements is always allowed.
+            // Merging concurrent writes can make a set exceed the limit, so a write that only removes elements is
+            // always allowed.
             if new_elements.iter().map(|text| text.len() + 1).sum::<usize>() > MAX_SET_BYTES
                 && new_elements.iter().any(|text| find_existing(text).is_none())
             {

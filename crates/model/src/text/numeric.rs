@@ -105,7 +105,8 @@ pub fn parse_numeric(text: &str, limits: Option<(u8, i8)>) -> Result<(i128, i8)>
 /// As [`parse_numeric`].
 pub fn parse_numeric_exact(text: &str) -> Result<(i128, i8)> {
     let at_scale = |scale: i8| parse_numeric(text, Some((MAX_DIGITS as u8, scale)));
-    // The integer part may have been rounded up to a power of ten, so try one digit fewer first.
+    // Count the digits before the decimal point. Rounding may have carried the integer part up to a power of ten, so
+    // subtract one before counting. If that leaves too few digits for the integer part, retry with a smaller scale.
     let whole = at_scale(0)?.0.unsigned_abs().saturating_sub(1);
     let max_scale = (MAX_DIGITS - whole.checked_ilog10().map_or(0, |log| log + 1)) as i8;
     let (mut unscaled, mut scale) = at_scale(max_scale).or_else(|_| at_scale(max_scale - 1))?;

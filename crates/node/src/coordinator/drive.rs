@@ -104,8 +104,8 @@ const TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum wait for an in-flight decision log write after the term has ended.
 const DECISION_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time after which every node has detected that a term has ended or that this node has left it. It is the duration of
-/// one lease plus the time that external databases need to fence the node.
+/// Time after which every node has detected that a term has ended or that this node has left it. The delay is the
+/// duration of one lease plus the time that external databases need to fence the node.
 const FENCING_DELAY: Duration = Duration::from_millis(2500);
 
 /// The result of a prepare request.
@@ -308,7 +308,7 @@ impl CommitDriver {
         }));
     }
 
-    /// Writes the decision record, atomically with the home participant's branch if there is one.
+    /// Writes the decision record, atomically with the transaction's branch at the home site if there is one.
     fn log_decision(&mut self, decision: &Decision, home_participant: Option<ParticipantId>) {
         let (branch, home) = (home_participant.and_then(|p| self.branch(p)), self.coordinator.home.clone());
         let (mut decision, timestamp_request, id) = (decision.clone(), self.timestamp.clone(), self.id);

@@ -1,5 +1,5 @@
-//! Tracks when commits last spanned each pair of participants, to decide whether snapshots taken at different times are
-//! consistent.
+//! The commit *ledger*: an in-memory record of when commits last spanned each pair of participants. It is used to
+//! decide whether snapshots taken at different times are consistent.
 //!
 //! A commit's *window* is the period in which it may be partially applied: from its admission to the second phase until
 //! the last participant acknowledges it. Snapshots of two participants taken within an interval see all or none of each

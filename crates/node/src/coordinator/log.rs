@@ -1,7 +1,7 @@
-//! The decision log, stored in the node's metadata at the home participant.
+//! The log of commit decisions, stored in the node's metadata at the home site.
 //!
-//! Invariant: a record is durable before it is reported as logged, and is written atomically with the home
-//! participant's branch of the transaction. Deletions need not be durable, so they are batched.
+//! Invariant: a record is durable before it is reported as logged, and is written atomically with the transaction's
+//! branch at the home site. Deletions need not be durable, so they are batched.
 
 use super::history::{Entry, History};
 use crate::persist;

@@ -62,7 +62,8 @@ impl Default for TransactionOptions {
     fn default() -> Self {
         TransactionOptions {
             timeout: Duration::from_secs(30),
-            // A recovered site is used again within seconds, so its pending commits should be applied as quickly.
+            // Other requests use a recovered site again within seconds, so its pending commits should be applied within
+            // seconds too.
             retry: Backoff { max_delay: Duration::from_secs(2), ..Backoff::default() },
             sweep: Duration::from_secs(60),
         }
@@ -101,7 +102,7 @@ pub(crate) struct Coordinator {
     recovery: Mutex<Recovery>,
     /// Notified when the recovery task's next wake-up time may have changed.
     wake: Arc<Notify>,
-    /// True if the home participant is the only one, so that no coordination is needed.
+    /// True if the home site's participant is the only one, so that no coordination is needed.
     single_participant: AtomicBool,
     /// Time until which reads are likely to overlap commits, in microseconds since the coordinator started.
     contended_until: AtomicU64,
@@ -190,7 +191,7 @@ impl Coordinator {
         !self.has_single_participant() && options.read_consistency != ReadConsistency::Site
     }
 
-    /// Returns true if `participant` is the home participant, which stores the decision log.
+    /// Returns true if `participant` is the home participant: that of the home site, which stores the decision log.
     pub(crate) fn is_home(&self, participant: ParticipantId) -> bool {
         self.home.participant() == participant
     }

@@ -3,8 +3,9 @@
 //! The state machine has no task of its own. Each reader's task feeds it inputs and receives instructions over a
 //! channel. A commit receives its admission over its own channel.
 //!
-//! Each node tracks only its own commits. In a cluster, a read registers a reader on every node and takes the snapshots
-//! once all nodes allow it. The snapshots are valid if no node had a partially applied commit in the meantime.
+//! Each node tracks only its own commits. Its *ledger* records their *windows*, the periods in which they may be
+//! partially applied. In a cluster, a read registers a reader on every node and takes the snapshots once all nodes
+//! allow it. The snapshots are valid if no node had a partially applied commit in the meantime.
 //!
 //! Invariant: a reader is always unregistered when it ends, for whatever reason, so it cannot block a commit.
 

@@ -55,7 +55,7 @@ impl Coordinator {
                 },
                 Effect::Commit(gid) => self.finish(gid, true),
                 Effect::Abort(gid) => self.finish(gid, false),
-                // Only the home participant records decisions, so this release cannot have created a branch whose
+                // Only the home site records commit decisions, so this release cannot have created a branch whose
                 // decision is stored at another participant.
                 Effect::QueryLedger(gid) => self.recover(Input::Failed(gid)),
                 Effect::Resolved(participant) => {

@@ -1,8 +1,9 @@
-//! Applies committed log entries to a member's rows.
+//! Applies a replica group's committed log entries to a member's rows.
 //!
-//! An entry that the member executed as leader is already applied if its commit marker exists, and then only the marker
-//! is deleted. For the current leader, that is the only work. A deposed leader uses the markers to determine which of
-//! its local commits succeeded.
+//! A *commit marker* is a row that a transaction writes on the leader, so it exists there only if the transaction has
+//! committed. An entry that the member executed as leader is therefore already applied if its marker exists, and then
+//! only the marker is deleted. For the current leader, that is the only work. A deposed leader uses the markers to
+//! determine which of its local commits succeeded.
 //!
 //! Invariant: rows, markers and the applied index change in one transaction, so each entry is applied exactly once.
 
@@ -178,7 +179,8 @@ impl<'a> Applier<'a> {
             store.delete_markers(branch, &markers).await?.into_iter().collect();
         markers.retain(|marker| !already_applied.contains(marker));
         if !markers.is_empty() {
-            // Writing the markers waits for transactions that are still in flight.
+            // Inserting a marker waits for the original transaction if it is still in flight, because that transaction
+            // has written the same row.
             store.insert_markers(branch, &markers).await?;
             store.delete_markers(branch, &markers).await?;
         }

@@ -287,7 +287,8 @@ impl Branch for GroupBranch {
         self.handle.call(self.branch.native_digest(&self.member_replica(replica), range)).await
     }
 
-    /// Returns the leader's schema drift, plus that of the other members and any differences between the members' rows.
+    /// Returns the leader's schema drift (the differences between its table and the catalog's definition), plus that of
+    /// the other members and any differences between the members' rows.
     async fn drift(&self, replica: &Replica) -> Result<Vec<Drift>> {
         let mut drift = self.handle.call(self.branch.drift(&self.member_replica(replica))).await?;
         if drift.iter().all(|drift| drift.readable) {
@@ -351,7 +352,8 @@ impl Branch for GroupBranch {
     }
 
     fn has_locks(&self) -> bool {
-        // Only the member tracks the reads of a serializable transaction. After a leader change, its commit fails.
+        // The reads of a serializable transaction are tracked only by the member, not by the record. After a leader
+        // change, the transaction's commit fails.
         let protects_reads = self.options.isolation == Isolation::Serializable && self.branch.has_locks();
         // Use the record, because the member's branch may have been rolled back by a leader change.
         let record = self.record.lock();

@@ -1,4 +1,5 @@
-//! Compares the members of a group, before a table is adopted and for `VERIFY`.
+//! Compares the members of a replica group, for `VERIFY` and before a table that already exists on the members is
+//! adopted.
 //!
 //! Invariants: this module commits nothing. Members are compared at the same log index.
 

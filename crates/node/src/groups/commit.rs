@@ -1,4 +1,5 @@
-//! The commit path on a leader: a transaction is logged first and committed locally afterwards.
+//! The commit path on the leader of a replica group: a transaction is first written to the group's log, and then
+//! committed on the leader.
 //!
 //! A prepared transaction stays open on the leader and keeps its locks. The log contains everything that a new leader
 //! needs to recreate it. Members therefore need their own two-phase commit only for serializable transactions, which a
@@ -215,7 +216,7 @@ impl Drop for StagedCommit {
         };
         self.handle.set_prepared_name_in_use(&name, false);
         let site = self.handle.member.site.clone();
-        // If this fails, the transaction is cleaned up later as an orphan.
+        // If this rollback fails, the periodic sweep for orphaned prepared branches retries it.
         runtime.spawn(async move { site.finish(&name, false).await });
     }
 }

@@ -1,6 +1,7 @@
-//! Compares the table definitions in a group's log with the catalog, before a driver's first leader serves.
+//! Compares the table definitions in a replica group's log with the catalog. This runs whenever the group's driver (the
+//! task that orders its log) starts, before the first leader serves.
 //!
-//! They disagree only if the members or the catalog were restored from a backup. If the catalog is older, it would
+//! The two disagree only if the members or the catalog were restored from a backup. If the catalog is older, it would
 //! reuse the IDs of the members' newer fragments and write rows with the wrong columns, so the group stays unavailable.
 //! After an operator accepts data loss, the members' tables are changed to match the catalog, whichever side is older.
 //!
@@ -96,7 +97,8 @@ async fn make_consistent(group: &SupervisedGroup, leader: &Arc<Leader>) -> Resul
         }
     }
     if !unallocated.is_empty() || !changed.is_empty() {
-        // Prepared transactions would hold their locks forever: recovery resolves them only once a leader serves.
+        // Roll back the prepared transactions first. Otherwise their locks would block the schema changes forever,
+        // because recovery resolves them only once a leader serves.
         for name in &leader.inherited {
             leader.clone().finish(name.clone(), false).await?;
         }

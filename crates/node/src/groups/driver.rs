@@ -1,7 +1,9 @@
-//! State shared by the tasks of a group's driver during one epoch: the protocol state machine, the batches and the
-//! status of the members.
+//! State shared by the tasks of a replica group's *driver*, which orders the group's log and replicates it to the
+//! members. A driver runs for one epoch. The state consists of the protocol state machine, the batches and the status
+//! of the members.
 //!
-//! Entries are queued until a voter is idle, and are then logged together as one batch.
+//! Entries are queued until a voter (a member that counts toward the quorum) is idle, and are then logged together as
+//! one batch.
 //!
 //! Invariants:
 //!
@@ -216,7 +218,8 @@ impl Driver {
             .unwrap_or_else(|| Err(self.unavailable("its driver is restarting")))
     }
 
-    /// Raises the members' watermarks to their acknowledged positions and returns them.
+    /// Raises the members' watermarks to the log positions that they have acknowledged, and returns the watermarks.
+    /// They are used to detect a member that was restored from a backup.
     pub(super) fn update_watermarks(&self) -> Watermarks {
         self.with_state(|state| self.rollbacks.update(&state.log, state.members.keys().copied()))
     }
@@ -384,7 +387,8 @@ impl DriverState {
         if self.size_samples.back().is_none_or(|(bytes, _)| self.written_bytes - bytes > max_log_bytes / 16) {
             self.size_samples.push_back((self.written_bytes, last));
         }
-        // Do not expire the log while a member is being rebuilt, or it would fall behind repeatedly.
+        // Do not expire the log while a member is being rebuilt. Otherwise that member would fall behind the retained
+        // log and need another rebuild.
         let is_being_rebuilt = |p: &Progress| p.is_rebuilding() || p.follows() && p.role == MemberRole::Learner;
         let has_rebuilding_member = self.members_where(is_being_rebuilt).next().is_some();
         while let Some((_, index)) =

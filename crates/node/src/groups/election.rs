@@ -1,8 +1,9 @@
-//! Elects and installs a group's leader.
+//! Elects and installs the leader of a replica group.
 //!
-//! The driver decides alone, because the choice of leader does not affect the log. A nominee starts serving after two
-//! steps. First it applies a batch ordered after all proposals of earlier leaders, which also proves that it is
-//! reachable. Then it replays the prepared transactions and reacquires their locks.
+//! The group's driver, which orders the log, chooses the leader without a vote, because the choice does not affect the
+//! log. The chosen member (the *nominee*) starts serving after two steps. First it applies a batch ordered after all
+//! proposals of earlier leaders, which also proves that it is reachable. Then it replays the prepared transactions and
+//! reacquires their locks.
 //!
 //! Invariant: at most one member is the leader at a time, and it has applied all committed entries.
 
@@ -42,7 +43,8 @@ pub(super) async fn run(group: Arc<SupervisedGroup>, driver: Arc<Driver>, reconc
     let previous = recover_in_doubt(&driver).await?;
     let local = setup.members.iter().copied().find(|member| setup.is_local(*member) && setup.is_in_cluster());
     let mut preferred = local.or(previous).or(setup.members.first().copied());
-    // Members are sealed concurrently, so wait briefly for the preferred member to respond.
+    // A new driver contacts all members concurrently, so the preferred member may not have responded yet. Wait briefly
+    // for it.
     let has_responded = |state: &DriverState| {
         preferred.is_none_or(|member| {
             state

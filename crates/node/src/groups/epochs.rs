@@ -1,4 +1,5 @@
-//! Assigns epochs to the drivers of a group.
+//! Assigns epochs to the successive drivers of a replica group. A driver orders the group's log. It first *seals* each
+//! member, which makes the member promise to reject older epochs.
 //!
 //! The upper 32 bits of an epoch are the node's incarnation number. A restored data directory repeats incarnation
 //! numbers, so the lower 32 bits start at a random value, and a starting process skips past the epochs that it finds on
@@ -43,7 +44,8 @@ impl Epochs {
     }
 }
 
-/// Returns a random first epoch for an incarnation, leaving room for three billion more.
+/// Returns a random first epoch for an incarnation, leaving room for three billion later epochs in the same
+/// incarnation.
 fn random_first_epoch(incarnation: u64) -> Epoch {
     (incarnation << 32) | u64::from(rand::random::<u32>() >> 2)
 }

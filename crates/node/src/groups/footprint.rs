@@ -1,10 +1,11 @@
-//! Serializes conflicting commits, even if their locks are lost.
+//! Serializes conflicting commits on the leader of a replica group, even if their locks are lost.
 //!
 //! The leader can lose a transaction's connection, and with it the locks, at any time. Another transaction could then
 //! read a row for which the first has logged a new image, and log an image that overwrites that change. To prevent
 //! this, a commit first registers its *footprint*: the hashes of everything that it has locked. The footprint stays
 //! registered until the transaction has committed on the leader or the leader is deposed. After registering, the
-//! transaction writes its commit marker, which fails if the locks were lost.
+//! transaction writes its *commit marker*, a row that records the commit on the leader. That write fails if the
+//! connection, and therefore the locks, were lost.
 //!
 //! Invariant: if the footprints of two commits conflict, the second writes its marker after the first has unregistered.
 //! With intact locks, the only added wait is for a response that is already in transit. A hash collision causes a wait,

@@ -75,7 +75,8 @@ impl MemberHandle {
     /// Begins a branch.
     pub(super) async fn begin(&self, options: BranchOptions) -> Result<BranchGuard> {
         // A local member may commit asynchronously, because the log restores a commit that a crash undoes. A remote
-        // server must still commit synchronously, because the driver might not detect its restart before the next read.
+        // server must still commit synchronously: it could restart and lose the commit, and the driver might not detect
+        // that before the next read.
         let synchronous_commit = !self.driver.setup.is_local(self.member.id());
         let branch = self.call(self.member.site.begin(BranchOptions { synchronous_commit, ..options })).await?;
         let number = self.open_branches.next_number.fetch_add(1, Ordering::Relaxed);
@@ -205,8 +206,8 @@ impl LeaderSlot {
         self.0.borrow().clone()
     }
 
-    /// Installs a leader, unless its leadership has already ended. In that case its driver may already have been
-    /// replaced.
+    /// Installs a leader, unless its leadership has already ended. Such a leader may belong to a driver that has since
+    /// been replaced.
     pub(super) fn install(&self, leader: Arc<Leader>) {
         self.0.send_modify(|status| {
             if !leader.handle.ended.is_cancelled() {

@@ -10,19 +10,22 @@
 //! The *driver* orders the log and elects the leader. It runs on the cluster coordinator and outlives any one leader.
 //! When a leader fails, the log therefore continues, and the driver still has its contents.
 //!
-//! | module | purpose |
-//! |---|---|
-//! | `site`, `branch` | the `Site` and `Branch` implementations for a group |
-//! | `supervise`, `roster` | starts a driver, and restarts it if the group's definition changes or the driver fails; the list of members |
-//! | `driver` | state shared by the driver's tasks: [`atoll_protocol::group`], batches and member status |
-//! | `replicate`, `probe`, `apply`, `rebuild` | per-member tasks: log replication, health checks, applying entries, and rebuilding the member |
-//! | `election`, `leader`, `commit` | leader election, the state of the current leader, and commits on the leader |
-//! | `entry`, `replay`, `footprint` | the log entry format, replay of entries as row writes, and conflict detection between entries |
-//! | `member`, `store` | a member's connections, and the table that stores its log |
-//! | `epochs`, `rollback`, `definitions` | detects that a member or the catalog was restored from a backup |
-//! | `repair` | manual repair: accepting data loss, rebuilding a member |
-//! | `row_limit` | rejects rows that a member could not store |
-//! | `guards`, `check`, `status` | checks on DDL, comparison of members, and data for the system views |
+//! The modules are:
+//!
+//! - `site`, `branch`: the `Site` and `Branch` implementations for a group.
+//! - `supervise`: starts a driver, and restarts it if the group's definition changes or the driver fails.
+//! - `roster`: the list of members.
+//! - `driver`: state shared by the driver's tasks, namely [`atoll_protocol::group`], batches and member status.
+//! - `replicate`, `probe`, `apply`, `rebuild`: per-member tasks for log replication, health checks, applying entries,
+//!   and rebuilding the member.
+//! - `election`, `leader`, `commit`: leader election, the state of the current leader, and commits on the leader.
+//! - `entry`, `replay`, `footprint`: the log entry format, replay of entries as row writes, and conflict detection
+//!   between entries.
+//! - `member`, `store`: a member's connections, and the table that stores its log.
+//! - `epochs`, `rollback`, `definitions`: detect that a member or the catalog was restored from a backup.
+//! - `repair`: manual repair, by accepting data loss or rebuilding a member.
+//! - `row_limit`: rejects rows that a member could not store.
+//! - `validate`, `check`, `status`: checks on DDL, comparison of members, and data for the system views.
 //!
 //! Invariants:
 //!

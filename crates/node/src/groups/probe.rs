@@ -1,4 +1,5 @@
-//! Detects failed members with a small durable write, because a member that responds but cannot flush is useless.
+//! Detects failed members of a replica group. Each probe is a small durable write, because a member that responds but
+//! cannot flush is useless.
 //!
 //! Invariant: the leader is deposed for not responding only if another member has responded to a later probe. A pause
 //! of this process, or of a disk that all members share, therefore does not depose it.

@@ -1,10 +1,13 @@
-//! Rebuilds a member from a snapshot of another member (the *donor*), and deletes the group's data from former members.
+//! Rebuilds a member of a replica group from a snapshot of another member (the *donor*), and deletes the group's data
+//! from former members.
 //!
 //! Invariants:
 //!
-//! - A member is marked blank from before its first row is deleted until its last row is copied.
+//! - A member is marked blank (as holding no valid data) from before its first row is deleted until its last row is
+//!   copied.
 //! - Only replicas that the member has recorded as belonging to the group are removed.
-//! - Rows, commit markers and the applied index come from a single snapshot.
+//! - The copied rows, commit markers (rows that record which transactions the donor committed as leader) and applied
+//!   log index come from a single snapshot.
 
 use super::driver::{Driver, DriverState, MemberState};
 use super::member::Member;
@@ -26,7 +29,7 @@ const SCAN_BATCH_ROWS: usize = 256;
 /// Timeout for deleting the group's data from a former member.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Rebuilds a member and makes it a learner.
+/// Rebuilds a member and makes it a learner, which receives the log but does not count toward the quorum yet.
 pub(super) async fn run(driver: &Driver, member: &Member, history: &History) -> Result<()> {
     let choose_donor = |state: &DriverState| {
         let donors = state
@@ -70,7 +73,8 @@ pub(super) async fn retire(driver: &Driver, member: &Member) {
     }
 }
 
-/// Removes the group's tables from a sealed member.
+/// Removes the group's tables from a member. The member must already be sealed, that is, have promised to reject older
+/// epochs.
 pub(super) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()> {
     let store = &member.store;
     store
@@ -79,7 +83,7 @@ pub(super) async fn remove_tables(driver: &Driver, member: &Member) -> Result<()
     super::apply::abort_leftover_prepared(driver, member).await?;
     let definitions = store.definitions(&*store.begin_read_only().await?).await?;
     for (fragment, _) in definitions {
-        // The member's promised epoch does not fence a purge, so check the lease instead.
+        // A member's promise to reject older epochs does not apply to purges, so check this node's lease instead.
         driver.setup.check_lease()?;
         member.site.purge(fragment).await?;
     }

@@ -1,8 +1,9 @@
-//! Repairs that an operator requests: continuing after data loss, and rebuilding one member.
+//! Repairs of a replica group that an operator requests: continuing after data loss, and rebuilding one member. The
+//! group's *driver*, which orders its log on the coordinator, carries them out.
 //!
-//! Invariant: data loss is accepted only for a group that cannot otherwise start serving. The roster records the
-//! acceptance before any member is changed, so after a crash in between the group is still unavailable and the request
-//! can be repeated.
+//! Invariant: data loss is accepted only for a group that cannot otherwise start serving. The acceptance is recorded in
+//! the roster (the group's stored membership state) before any member is changed. After a crash between these two
+//! steps, the group is still unavailable and the request can be repeated.
 
 use super::check::CATCH_UP_TIMEOUT;
 use super::driver::{Driver, DriverState, unavailable};
@@ -102,7 +103,7 @@ async fn choose_survivor(
         group.epochs.advance_past(*id, inspection.epoch);
     }
     let most_advanced = reachable.iter().max_by_key(|(_, inspection)| {
-        // The rows of a member that was just rebuilt are ahead of its log.
+        // Also consider the applied index, because the rows of a member that was just rebuilt are ahead of its log.
         let index = inspection.log.last.max(inspection.applied.index);
         (inspection.log.role != MemberRole::Blank, inspection.log.history.epoch_of(index), index)
     });
@@ -166,7 +167,7 @@ pub(crate) async fn rebuild_member(
         let member_state = &state.members[&member];
         match (state.log.progress(member), &member_state.problem) {
             (Some(progress), _) if progress.votes() && !progress.diverged => Some(Ok(())),
-            // The donor applied DDL during the copy. The driver restarts the rebuild automatically.
+            // The member being copied from applied DDL during the copy. The driver restarts the rebuild automatically.
             (Some(_), Some(error)) if error.kind() == ErrorKind::SerializationFailure => None,
             (Some(progress), Some(error)) if !progress.follows() && !progress.is_rebuilding() => {
                 Some(Err(member_state.member.annotate_error(error)))

@@ -1,9 +1,9 @@
-//! Replays log entries into a member's rows and table definitions.
+//! Replays a replica group's log entries into a member's rows and table definitions.
 //!
 //! Row images are merged by key, so any number of entries costs one lock call and one write call per fragment.
 //!
-//! Invariant: a key has a row if and only if the log expects one. Otherwise the replica has diverged, and the replay
-//! fails instead of overwriting it.
+//! Invariant: the member has a row for a key if and only if the log implies that it should. Otherwise the replica has
+//! diverged, and the replay fails instead of overwriting it.
 
 use super::entry::{Image, Lock, Op, corruption_error};
 use super::member::Member;

@@ -1,10 +1,12 @@
-//! A member's replication task: performs the protocol's requests on the member, and runs its background tasks while it
-//! follows the log.
+//! The replication task for one member of a replica group. It performs the requests of the log protocol on the member,
+//! and runs the member's background tasks while the member follows the log. The task is part of the group's *driver*,
+//! which orders the log on the coordinator.
 //!
 //! Invariants:
 //!
 //! - At most one request is in flight on a member.
-//! - After any failure the member is first sealed again, which waits for requests that may still be in flight.
+//! - After any failure the member is first *sealed* again, which makes it promise to reject older epochs. Sealing waits
+//!   for requests that may still be in flight.
 //! - A leader that stops following the log is deposed.
 
 use super::driver::{Driver, DriverState};
@@ -22,7 +24,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// Backoff between attempts to reach a failed member.
 const RETRY_BACKOFF: Backoff =
     Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) };
-/// Timeout for a request. A member can respond to probes although the request's own connection is dead.
+/// Timeout for a request. It is needed because a member can respond to health probes even though the request's own
+/// connection is dead.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of attempts to find a member that has a batch.
 const SOURCE_ATTEMPTS: u32 = 50;
@@ -138,7 +141,7 @@ async fn perform(driver: &Driver, member: &Member, request: &Request) -> Result<
             Request::Align { keep, history } => {
                 rollback::check_overwrite(driver, member, history).await?;
                 store.align(epoch, *keep, history.clone()).await?;
-                // Read the applied index before the member can be nominated.
+                // Read the member's applied index now, before it can be nominated as leader.
                 let applied = store.applied(&*store.begin_read_only().await?).await?;
                 driver.update_state(|state| state.member_mut(member.id()).applied = applied.index);
             }
@@ -184,7 +187,7 @@ async fn read_batches(driver: &Driver, first: Index, last: Index) -> Result<Vec<
         if let Some((source, session, matched)) = driver.with_state(source)
             && let Some(read) = session.run_until_cancelled(source.store.batches(first, last.min(matched))).await
         {
-            // A later driver may have rewritten the source's log.
+            // Check the epoch of each batch, because a later driver may have rewritten the source's log.
             let has_expected_epoch = |batch: &Batch| {
                 let epoch = driver.with_state(|state| state.log.history()?.epoch_of(batch.index));
                 batch.header().is_ok_and(|header| Some(header.epoch) == epoch)

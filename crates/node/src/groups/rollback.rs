@@ -1,10 +1,10 @@
-//! Detects members that were rolled back to an older state, and commits that are missing from the log that the driver
-//! adopted at startup.
+//! Detects members of a replica group that were rolled back to an older state. Also detects commits that are missing
+//! from the log that the group's *driver* (the task that orders the log) adopted at startup.
 //!
-//! A member's *watermark* is the last committed position that it acknowledged. A driver tracks it exactly, and stores
-//! it in the roster every few seconds for later drivers. A member is *stale* if its log ends before its watermark, or
-//! if its store is marked as restored. The protocol treats a stale member as blank: it does not count towards any
-//! quorum and is rebuilt.
+//! A member's *watermark* is the last committed position that it acknowledged. A driver tracks it exactly, and every
+//! few seconds stores it in the roster (the group's stored membership state) for later drivers. A member is *stale* if
+//! its log ends before its watermark, or if its store is marked as restored. The protocol treats a stale member as
+//! *blank*, like one without data: it does not count towards any quorum and is rebuilt.
 //!
 //! Invariant: if a member has applied a commit that is missing from the adopted log, the member is not changed until an
 //! operator accepts the data loss.
@@ -72,14 +72,14 @@ fn raise_watermark(watermarks: &mut Watermarks, member: SiteId, position: Positi
     *watermark = position.max(*watermark);
 }
 
-/// Seals a member and returns its log. A stale member is reported as blank.
+/// Seals a member (makes it promise to reject older epochs) and returns its log. A stale member is reported as blank.
 pub(super) async fn seal(driver: &Driver, member: &Member) -> Result<MemberLog> {
     let (store, id) = (&member.store, member.id());
     let log = match store.seal(driver.epoch).await {
         Err(error) if error.kind() == ErrorKind::CoordinatorChanged => {
             let promised = store.inspect().await?.epoch;
-            // While the lease is valid, no later coordinator exists, so the member's higher epoch must date from before
-            // a restore.
+            // While the coordinator's lease is valid, no later coordinator exists, so the member's higher epoch must
+            // date from before a restore.
             if driver.setup.check_lease().is_ok() {
                 driver.epochs.advance_past(id, promised);
             }
@@ -140,7 +140,8 @@ async fn has_divergent_commit(
     if is_divergent(inspection.applied.index) || acknowledged.is_some_and(|position| is_divergent(position.index)) {
         return Ok(true);
     }
-    // A leader commits its own transactions before it applies their batches, and leaves a commit marker for each.
+    // A leader commits its own transactions before it applies their batches. Each such commit writes a commit marker, a
+    // row that proves that the transaction committed there.
     let Some(mut next) = (inspection.applied.index + 1..=log.last).find(|index| is_divergent(*index)) else {
         return Ok(false);
     };

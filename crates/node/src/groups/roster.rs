@@ -1,13 +1,15 @@
-//! A group's roster, stored in the node's metadata. It holds the quorum configuration with which a driver seals
-//! members, and the former members that may still have the group's tables.
+//! A replica group's *roster*: its membership state, stored in the node's metadata. It holds the quorum configuration
+//! that a new driver (the task that orders the group's log) uses when it takes over the members. It also lists the
+//! former members that may still have the group's tables.
 //!
-//! The roster also holds the data that later drivers need to detect restored members ([`super::rollback`]).
+//! The roster also holds the data that later drivers need to detect members that were restored from a backup
+//! ([`super::rollback`]).
 //!
 //! The roster is first stored once every member has an empty log. A member that is later found without a log has
 //! therefore lost it.
 //!
-//! Invariants: a driver accesses only the sites in the roster and in the definition. A new driver reads the roster only
-//! after the previous driver has finished storing it.
+//! Invariants: a driver accesses only the sites in the roster and in the group's definition. A new driver reads the
+//! roster only after the previous driver has finished storing it.
 
 use super::driver::{Driver, DriverState, run_to_completion};
 use super::member::Member;
@@ -28,7 +30,7 @@ use tokio::time::timeout;
 const FORMAT: u32 = 1;
 /// Delay before retrying a failed roster write.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How often the watermarks are stored while the group commits.
+/// How often the watermarks (each member's last acknowledged commit position) are stored while the group commits.
 const WATERMARK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The persistent membership state of a group.
@@ -85,7 +87,8 @@ pub(super) async fn load(group: &SupervisedGroup, setup: &Arc<DriverSetup>, epoc
     }
     let members = setup.members.iter().map(|id| setup.open_member(*id)).collect::<Result<Vec<_>>>()?;
     let lengths = try_join_all(members.iter().map(|member| log_length(member))).await?;
-    // Batches without a roster mean that the data directory was restored. A member without a log has then lost it.
+    // Create the missing logs only if no member has batches. Batches without a roster mean that the data directory was
+    // restored, and a member without a log has then lost it.
     if lengths.iter().flatten().all(|length| *length == 0) {
         let missing = members.iter().zip(&lengths).filter(|(_, length)| length.is_none());
         let creations: Vec<_> = missing.map(|(member, _)| create_log(member, epoch)).collect();
@@ -112,7 +115,8 @@ async fn create_log(member: &Member, epoch: Epoch) -> Result<()> {
     branch.commit().await.map(drop).map_err(|error| member.annotate_error(&error))
 }
 
-/// Stores the watermarks periodically. When a conflict is found, stores it and ends the driver.
+/// Stores the watermarks periodically. If a member turns out to have commits that are missing from the log, records
+/// that conflict in the roster and ends the driver.
 pub(super) async fn persist_watermarks(
     group: Arc<SupervisedGroup>,
     driver: Arc<Driver>,

@@ -1,4 +1,5 @@
-//! Implements the site port for a replica group, on the node that drives it. Each group is a separate participant.
+//! Implements the `Site` port for a replica group, on the node that runs the group's *driver* (the task that orders its
+//! log). Each group is a separate participant.
 //!
 //! Invariant: a group serves only through a leader, from the commit of its definition until it is dropped or the node
 //! stops.
@@ -29,7 +30,7 @@ use tokio::time::timeout;
 
 /// Time that a follower has to catch up before a read or after a purge.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time that a clean shutdown waits for the watermarks to be stored.
+/// Time that a clean shutdown waits for the watermarks (each member's last acknowledged commit position) to be stored.
 const WATERMARK_STORE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A replica group, used as a site.
@@ -121,7 +122,7 @@ impl GroupSite {
         })
     }
 
-    /// Implements [`atoll_ports::cluster::Cluster::elect`].
+    /// Implements [`atoll_ports::cluster::Maintenance::elect`].
     pub(crate) async fn elect(&self, policy: Option<&str>) -> Result<GroupElection> {
         election::elect(&*self.leader().await?, policy, &self.supervised.requested_leader).await
     }
@@ -228,7 +229,8 @@ impl Site for GroupSite {
             return GroupBranch::begin(follower, None, BranchOptions { read_only: true, ..options }).await;
         }
         if options.isolation == Isolation::Serializable {
-            // Wait for inherited prepared transactions, because only their original leader tracked their read sets.
+            // Wait for the prepared transactions inherited from an earlier leader, because only that leader tracked
+            // their read sets.
             let all_resolved = |_: &DriverState| {
                 leader.inherited.iter().all(|name| !leader.prepared.lock().contains_key(name)).then_some(())
             };

@@ -86,7 +86,7 @@ pub(super) fn group_info(
 
 fn member_info(state: &DriverState, member_state: &MemberState, is_leader: bool) -> MemberInfo {
     let progress = state.log.progress(member_state.member.id()).cloned().unwrap_or_default();
-    // The leader commits entries locally before they are counted as applied.
+    // Report the leader as fully applied, because it commits entries locally before they are counted as applied.
     let applied = if is_leader { state.log.committed() } else { member_state.applied };
     MemberInfo {
         name: member_state.member.name.clone(),

@@ -1,15 +1,15 @@
-//! A member's persistent group state, stored in one table. It is accessed through the site port, so it works the same
-//! on every engine.
+//! The persistent state of a replica group's member, stored in one table. It is accessed through the `Site` port, so it
+//! works the same on every engine.
 //!
-//! | kind of row | key | body |
-//! |---|---|---|
-//! | promise | | [`Promise`]: owner, promised epoch, role, history and trim point |
-//! | applied | | [`AppliedPosition`] |
-//! | probe | | a counter that each probe increments |
-//! | commit marker | epoch, number | empty |
-//! | definition | fragment | the table definition of the replica |
-//! | batch | index, piece | a piece of the batch |
-//! | restore count | | the store's [`RESTORE_COUNT`] when the member was built (no row: zero), or [`ROLLED_BACK`] |
+//! The table has these kinds of rows:
+//!
+//! - Promise: a [`Promise`] with the owner, promised epoch, role, history and trim point.
+//! - Applied: the [`AppliedPosition`].
+//! - Probe: a counter that each health probe increments.
+//! - Commit marker, keyed by epoch and number: an empty row that proves that a transaction committed on this member.
+//! - Definition, keyed by fragment: the table definition of the replica.
+//! - Batch, keyed by index and piece: a piece of a batch of log entries.
+//! - Restore count: the store's [`RESTORE_COUNT`] when the member was built, or [`ROLLED_BACK`]. No row means zero.
 //!
 //! To *seal* a member is to make it promise to reject older epochs.
 //!

@@ -1,4 +1,8 @@
-//! Supervises a group's driver: starts it, and restarts it when it fails or the definition changes.
+//! Supervises a replica group's driver, which orders the group's log and elects its leader. Starts the driver, and
+//! restarts it when it fails or the group's definition changes.
+//!
+//! The *roster* is the stored record of the group's members and quorum configuration. A member's *watermark* is the
+//! last committed log position that it acknowledged.
 //!
 //! Invariant: no two drivers have the same epoch ([`super::epochs`]).
 

@@ -1,4 +1,4 @@
-//! Validates a new or changed group definition before it is committed.
+//! Validates a new or changed definition of a replica group before it is committed.
 //!
 //! Invariant: the checks leave no data on a member, except the bookkeeping tables that Atoll creates on every server
 //! that it writes to.
@@ -58,8 +58,8 @@ impl GroupDraft<'_> {
             without_log.extend((!has_log).then_some(&**member));
         }
         let result = check_distinct_databases(&without_log).await;
-        // Some servers keep a table that a rolled-back transaction created. If this purge fails, the next table with
-        // that name replaces it.
+        // Some servers keep a table even if the transaction that created it rolls back, so drop the log tables that the
+        // check created. If that fails, a leftover table is replaced when a table with the same name is next created.
         join_all(without_log.iter().map(|member| member.store.purge())).await;
         result
     }
@@ -121,8 +121,8 @@ impl GroupDraft<'_> {
     }
 }
 
-/// Creates a log on each member without committing. All transactions stay open, so two members that are the same
-/// database conflict.
+/// Checks that no two members are the same database, by creating a log on each without committing. All transactions
+/// stay open, so a second attempt in the same database times out waiting for the first one's lock.
 async fn check_distinct_databases(members: &[&Member]) -> Result<()> {
     let mut open_branches = vec![];
     for member in members {

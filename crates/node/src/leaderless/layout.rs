@@ -1,5 +1,7 @@
 //! The layout derived from one catalog: the fragments of leaderless tables, the local sites and the other nodes.
 //!
+//! A *stand-in* is a site that stores a fragment's writes for an unavailable replica (hinted handoff).
+//!
 //! Invariant: the state objects of replicas and nodes are carried over from one layout to the next.
 
 use super::links::PeerLink;
@@ -39,8 +41,8 @@ pub(super) struct LocalReplica {
     pub(super) site: SiteId,
     /// Held while the replica is changed, except by transactions.
     pub(super) maintenance: Arc<tokio::sync::Mutex<MaintenanceState>>,
-    /// The cached progress and the store time at which it was read. It is valid only for the stored allocation status,
-    /// because that status determines whether the replica is stale.
+    /// The cached progress and the store time at which it was read. The entry is valid only while the site has the
+    /// allocation status cached with it, because that status determines whether the replica is stale.
     pub(super) cached_progress: Mutex<Option<(AllocationStatus, (ReplicaProgress, u64))>>,
     /// True once the replica's clock covers any rows that it received from a split or merge.
     pub(super) is_base_registered: AtomicBool,
@@ -52,7 +54,8 @@ pub(super) struct LocalReplica {
 #[derive(Default)]
 pub(super) struct MaintenanceState {
     pub(super) gc_tracker: GcTracker,
-    /// The replicas from which the garbage collection floor was computed.
+    /// The replicas whose progress was used to compute the garbage collection floor, the clock up to which tombstones
+    /// may be purged.
     pub(super) gc_replicas: Vec<SiteId>,
     /// Time of the last garbage collection check.
     pub(super) last_check: Option<Instant>,

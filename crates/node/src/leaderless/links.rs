@@ -1,8 +1,8 @@
-//! Reports the progress of local replicas to another node. The responses show whether that node is reachable, and its
-//! clock offset.
+//! Reports the progress of local leaderless replicas to another node. The responses show whether that node is
+//! reachable, and give its clock offset.
 //!
-//! Invariant: the full state is resent every second, so correctness depends neither on a single message nor on the
-//! other node's memory.
+//! Invariant: the full state is resent every second, so correctness depends neither on any single message arriving nor
+//! on the other node retaining earlier reports.
 
 use super::layout::Layout;
 use super::wire::LeaderlessRequest;
@@ -56,7 +56,7 @@ impl PeerLink {
     }
 }
 
-/// Sends progress reports to a node until it has no sites left.
+/// Sends progress reports to a node until the catalog lists no more sites on that node.
 pub(super) async fn run(
     replicator: Weak<Replicator>,
     node: NodeId,
@@ -99,8 +99,8 @@ pub(super) async fn run(
 }
 
 impl Replicator {
-    /// Returns the progress of each local replica and potential stand-in. Data left behind by a replica that has moved
-    /// to another site is not reported.
+    /// Returns the progress of each local replica and of each local site that could be a stand-in, which stores writes
+    /// for an unavailable replica. Data left behind by a replica that has moved to another site is not reported.
     fn progress_reports(&self, layout: &Layout) -> impl Iterator<Item = (LeaderlessReplicaId, ReplicaProgress)> {
         layout.local_replicas.keys().filter_map(|id| {
             let (fragment_info, local) = layout.local(*id).ok()?;

@@ -62,7 +62,7 @@ pub(super) async fn run(
         drop(replicator);
         sleep(BATCH_DELAY / 5).await;
         tokio::select! {
-            // Other local sites replicate from the site that has changed.
+            // A local replica has changed, so the replicas on other local sites may need to pull from it.
             _ = changed.changed() => sleep(BATCH_DELAY).await,
             _ = remote_changed.changed() => {}
             () = sleep(CHECK_INTERVAL) => {}
@@ -117,8 +117,8 @@ impl Replicator {
         fragment_info: &LeaderlessFragment,
         local: &LocalReplica,
     ) -> Result<Option<SyncAction>> {
-        // Read the other replicas first, so that none can appear to have more of this site's writes than the site
-        // itself.
+        // Read the progress of the other replicas first, so that none can appear to have more of this site's writes
+        // than the site itself.
         let mut others = self.other_replicas(layout, fragment_info, local.site);
         let own_progress = self.local_progress(fragment_info, local)?;
         if own_progress.role == ReplicaRole::Invalid {
@@ -197,8 +197,8 @@ impl Replicator {
         }
         let (replica, others) =
             (fragment_info.replica(local.site), self.other_replicas(layout, fragment_info, local.site));
-        // After a replica that lost commits has written again, only its log reveals the loss. So check for that before
-        // trimming the log.
+        // If this replica lost commits and has since accepted new writes, its clock no longer shows the loss, and only
+        // its log does. So check for lost commits before trimming the log.
         for other in &others {
             if let Some(remote) = other.complete_state()
                 && fragment_info.allocation_status(local.site) == AllocationStatus::Serving

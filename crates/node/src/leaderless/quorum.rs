@@ -1,9 +1,10 @@
 //! Read and write quorums, session guarantees and convergence for leaderless tables.
 //!
-//! All of them reduce to one operation: making a replica catch up to a given clock. The replica then immediately pulls
-//! the changes that background replication would have fetched a little later.
+//! All of them reduce to one operation: making a replica catch up to a given vector clock. The replica then immediately
+//! pulls the changes that background replication would have fetched a little later.
 //!
-//! Invariant: only serving replicas count towards a quorum, plus stand-ins if the table allows a sloppy quorum.
+//! Invariant: only serving replicas count towards a quorum. If the table allows a sloppy quorum, *stand-ins* also
+//! count: sites that store writes for an unavailable replica (hinted handoff).
 
 use super::layout::{Layout, LeaderlessFragment};
 use super::transfer::incomplete_replica_error;

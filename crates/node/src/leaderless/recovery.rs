@@ -1,5 +1,5 @@
-//! Recovery of replicas that have lost data: rebuilds them from valid replicas, or accepts the data loss if none is
-//! left.
+//! Recovery of leaderless replicas that have lost data, called *stale* replicas: rebuilds them from valid replicas, or
+//! accepts the data loss if no valid replica is left.
 //!
 //! Invariant: a stale replica serves again only once it has everything that the valid replicas had when its rebuild
 //! began. It may have acknowledged any of those writes, so read quorums rely on it to have them.
@@ -103,13 +103,14 @@ impl Replicator {
             return Ok(());
         }
         for (site, remote) in stale {
-            // Skip a replica that is behind the local garbage collection floor. It has no new writes, and it may have
-            // deleted rows whose tombstones were already purged here.
+            // Skip a replica that is behind the local garbage collection floor, the clock up to which tombstones may
+            // have been purged. It has no new writes, and it may still store rows that were deleted here and whose
+            // tombstones are gone.
             if site != local.site && remote.role == ReplicaRole::Invalid && remote.horizon.covers(&progress.floor) {
                 self.pull_stale(&layout, fragment_info, local, site).await?;
             }
-            // Replace the progress that the other replica reported before its restart, which would make the local
-            // replica stale again.
+            // Replace the cached progress that the other replica reported before its restart. That outdated report
+            // would cause the local replica to be marked stale again.
             self.record_remote_progress(vec![((replica.0, site), remote)]);
         }
         self.store.accept_loss(&fragment_info.replica(local.site)).await?;

@@ -1,5 +1,5 @@
-//! Data for the system views: the state of each replica as reported by its node, and the lost updates recorded on any
-//! site.
+//! Data for the system views of leaderless tables: the state of each replica as reported by its node, and the lost
+//! updates (writes discarded by conflict resolution) recorded on any site.
 
 use super::Replicator;
 use super::layout::Layout;
@@ -19,7 +19,8 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESPONSE_BYTES: usize = 8 << 20;
 
 impl Replicator {
-    /// Returns all replicas and stand-ins. For unreachable nodes, returns the last reported state.
+    /// Returns all replicas and stand-ins (sites that store writes for an unavailable replica). For unreachable nodes,
+    /// returns the last reported state.
     pub(crate) async fn all_replicas(&self) -> Vec<LeaderlessReplicaInfo> {
         let layout = self.layout.load_full();
         let reachable = layout.links.iter().filter(|(_, link)| link.is_up());

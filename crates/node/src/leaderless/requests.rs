@@ -1,8 +1,8 @@
-//! Copies request IDs to the fragments that a split or merge creates.
+//! Copies request IDs, which are used to detect retried writes, to the fragments that a split or merge creates.
 //!
-//! A request's record does not identify its rows, so every target fragment gets all IDs of the source fragments. The
-//! IDs are written before the cutover to the target fragments, outside its transaction. If the cutover fails, they
-//! expire unused.
+//! A request's record does not identify the rows that it wrote, so every target fragment gets all IDs of the source
+//! fragments. The IDs are written before the cutover to the target fragments, outside the cutover's transaction. If the
+//! cutover fails, they expire unused.
 //!
 //! Invariant: when a target fragment serves, each of its replicas rejects as a duplicate every ID that a source
 //! fragment would have rejected.
@@ -55,7 +55,8 @@ impl Replicator {
         }
     }
 
-    /// Stores records of `source` on a site for a target fragment, which is not in a committed catalog yet.
+    /// Stores request records of the fragment `source` in the replica of `target_fragment` on `site`. The target
+    /// fragment is not in a committed catalog yet.
     pub(super) async fn inherit_requests(
         &self,
         (source, site): (FragmentId, SiteId),

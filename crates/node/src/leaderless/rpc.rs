@@ -1,4 +1,4 @@
-//! Handles other nodes' requests about local replicas.
+//! Handles other nodes' requests about local replicas of leaderless tables.
 
 use super::Replicator;
 use super::wire::{LeaderlessRequest, decode, encode};
@@ -19,7 +19,8 @@ impl RpcHandler for Replicator {
             }
             LeaderlessRequest::GetProgress(replica) => {
                 layout.local(replica)?;
-                // Another node sends this request after every commit that it makes on this replica.
+                // Another node sends this request after every commit that it makes on this replica, so treat the
+                // request as notice of a write.
                 self.notify_local_write();
                 encode(&self.fetch_progress(replica).await?)
             }

@@ -1,4 +1,7 @@
-//! Transfers of changes between two replicas, in the same process or on different nodes.
+//! Transfers of changes between two replicas of a leaderless table, in the same process or on different nodes.
+//!
+//! A *stale* replica has lost writes and does not serve. A *stand-in* is a site that stores writes for an unavailable
+//! replica (hinted handoff).
 //!
 //! Invariant: a replica sends nothing if it has lost commits that the receiver has seen, because its later writes would
 //! hide the loss.
@@ -35,8 +38,8 @@ impl Replicator {
         self.receive(fragment_info, local, &request, source).await
     }
 
-    /// Merges all rows of a stale replica into a stale local one, which stays stale. The caller must hold its
-    /// maintenance lock.
+    /// Merges all rows of the stale replica on `site` into a stale local replica, which stays stale. The caller must
+    /// hold the local replica's maintenance lock.
     pub(super) async fn pull_stale(
         &self,
         layout: &Layout,
@@ -48,7 +51,8 @@ impl Replicator {
         let mut source =
             self.open_transfer(layout, site, TransferOpenRequest::StaleRows((fragment_info.id(), site))).await?;
         let (mut header, mut chunk) = decode::<FirstResponse>(&source.next().await?)?.ok_or_else(interrupted_error)?;
-        // Use the horizon, so that the rows of an unfinished transfer are included.
+        // Use the source's horizon, the upper bound of all changes that it has, as its clock. This includes the rows
+        // that the source received in an unfinished transfer.
         header.progress.clock = header.progress.horizon.clone();
         loop {
             // Clear the flag, because a final chunk would mark the replica complete before it has the rows of the
@@ -101,7 +105,11 @@ impl Replicator {
         let (header, mut chunk) = match decode::<FirstResponse>(&message)? {
             Some((header, chunk)) if !(is_stand_in && header.is_full) => (header, chunk),
             None if !is_stand_in => return self.mark_void(&replica).await,
-            _ => return Err(unavailable("a stand-in is too far behind to accept more changes")),
+            _ => {
+                return Err(unavailable(
+                    "the stand-in for an unavailable replica is too far behind to accept more changes",
+                ));
+            }
         };
         if !matches!(request, TransferRequest::Since(_)) {
             self.store.clear(&replica, &header.progress.clock).await?;
@@ -156,7 +164,7 @@ impl Replicator {
             && status == AllocationStatus::Serving
             && self.store.has_lost(&replica, remote_clock)?
         {
-            // Wait only briefly, because this replica may itself be waiting for the requester.
+            // Wait only briefly for the maintenance lock, because its holder may itself be waiting for the requester.
             if let Ok(_guard) = timeout(Duration::from_secs(1), local.maintenance.lock()).await
                 && self.store.has_lost(&replica, remote_clock)?
             {

@@ -41,7 +41,7 @@ pub(super) struct CatchUp {
     pub(super) required: Clock,
     /// Sites that together have all the required changes.
     pub(super) sources: Vec<SiteId>,
-    /// True if the site is to act as a stand-in.
+    /// True if the site is to act as a stand-in, which stores writes for an unavailable replica (hinted handoff).
     pub(super) is_stand_in: bool,
 }
 

@@ -153,8 +153,8 @@ impl Meters {
         });
     }
 
-    /// Returns the readings of the fragments that have been accessed: with samples for the given tables, or without
-    /// samples for all tables.
+    /// Returns the readings of the fragments that have been accessed. If `tables` is given, returns only those of these
+    /// tables, with key samples. Otherwise returns all, without samples.
     pub(crate) fn read(&self, tables: Option<&[RelationId]>) -> Vec<LoadReading> {
         let meters = self.0.load();
         let selected = meters.iter().filter(|(_, meter)| tables.is_none_or(|tables| tables.contains(&meter.table)));

@@ -45,7 +45,8 @@ impl Maintenance for Admin {
     async fn wait_until_marked_stale(&self, site: SiteId) -> Result<()> {
         let catalog = self.node.catalog.current.load_full();
         match self.node.role.follower_term() {
-            // A replica group has only lost its leader, and elects a new one automatically.
+            // If the site is a replica group, the failure means only that the group lost its leader. It elects a new
+            // one automatically.
             _ if catalog.is_group(site) && !catalog.can_mark_site_stale(site, false) => Ok(()),
             Some(term) => term.call_coordinator(&NodeRequest::MarkStale(site)).await,
             None => replicas::mark_replicas_stale(&self.node, site).await,

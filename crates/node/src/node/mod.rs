@@ -231,8 +231,8 @@ impl Node {
         }
     }
 
-    /// Returns the state needed to continue in minority mode after leaving a term. Returns `None` if the node cannot be
-    /// sure that its catalog is current.
+    /// Returns the state needed to continue in minority mode (serving local data without a majority of the cluster)
+    /// after leaving a term. Returns `None` if the node cannot be sure that its catalog is current.
     pub fn minority_state(&self) -> Option<MinorityState> {
         let next_row_id = self.sequences.row_ids(0);
         if let Some(state) = &self.context.role.minority {

@@ -1,5 +1,5 @@
-//! The guard of one external database site. It checks and renews the site's ownership marker, and decides whether the
-//! site may be used.
+//! The guard of one external database site. It checks and renews the site's ownership marker, a record stored on the
+//! site that identifies the server using it, and decides whether the site may be used.
 //!
 //! Invariants: one check runs at a time, and a check can be cancelled at any point. Once a guard has detected another
 //! running owner, it rejects all further use of the site.
@@ -29,7 +29,7 @@ pub(super) const TAKEOVER_DELAY: Duration = Duration::from_secs(8);
 /// Timeout for one check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Delay after the site's role was denied permission to write the marker.
+/// Delay before retrying after the site's database user was denied permission to write the marker.
 const DENIED_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Maximum number of attempts per check if the marker changes concurrently.
@@ -48,7 +48,8 @@ pub(super) enum GuardStatus {
     Unresolved(Error),
     /// The site was emptied or restored, and the catalog does not record that yet.
     DataLost,
-    /// The site is newer than the data directory, and the directory's replicas are not marked stale yet.
+    /// The site is newer than the data directory, which must have been copied or restored. The replicas in the
+    /// directory are not marked stale yet.
     Newer,
     /// Another server uses the site.
     OwnedByOther,
@@ -95,7 +96,7 @@ pub(super) struct OwnershipGuard {
     pub(super) definition: Definition,
     /// A separate connection pool, so that busy transactions cannot delay a renewal.
     pub(super) probe: Arc<dyn Site>,
-    /// Wakes the monitor.
+    /// Wakes the monitor, the background task that renews the marker.
     pub(super) wake: Notify,
     /// True once a monitor was started.
     pub(super) is_monitored: AtomicBool,
@@ -158,7 +159,8 @@ impl OwnershipGuard {
         Box::pin(self.verify(site, CheckPurpose::Verify)).await
     }
 
-    /// Succeeds if a new check finds that the site may be used. Waits while the previous owner is being observed.
+    /// Succeeds if a new check finds that the site may be used. Waits while the guard is still determining whether the
+    /// previous owner is running.
     pub(super) async fn verify(&self, site: &dyn Site, purpose: CheckPurpose) -> Result<()> {
         let name = &self.definition.name;
         let unavailable = |message: String| Error::new(ErrorKind::SiteUnavailable, message);
@@ -238,7 +240,8 @@ impl OwnershipGuard {
                     return Ok(GuardStatus::Usable);
                 }
                 Err(error) if error.kind() == ErrorKind::SiteUnavailable => {
-                    // The previous owner could not renew its marker during the outage either.
+                    // The previous owner could not renew its marker during the outage either, so restart the wait for
+                    // its marker to expire.
                     state.observation = None;
                     failure = error;
                     continue;
@@ -342,15 +345,15 @@ impl OwnershipGuard {
         if !site.swap_ownership_marker(&self.context.marker_name(id), stored, &text).await? {
             return Ok(false);
         }
-        // A regular renewal is confirmed by the next one.
+        // A regular renewal is recorded as confirmed during the next renewal. Confirm any other write now.
         if site_marker.is_none_or(|marker| next.count - marker.count > 1) {
             self.context.store(id, &MarkerRecord::with_confirmed(next)).await?;
         }
         Ok(true)
     }
 
-    /// Returns an error if the site holds prepared transactions of this database. An outdated directory lacks their
-    /// decisions, so presuming an abort could undo half of a committed transaction.
+    /// Returns an error if the site holds prepared transactions of this Atoll database. An outdated data directory
+    /// lacks their commit decisions, so presuming an abort could undo half of a committed transaction.
     async fn unresolved_transactions_error(&self, site: &dyn Site) -> Result<Option<Error>> {
         let parse = |name: &PreparedName| name.as_str().parse::<Gid>().ok();
         let is_own =

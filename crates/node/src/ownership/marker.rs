@@ -1,5 +1,8 @@
 //! Ownership markers, and the rules for comparing a site's marker with the data directory's record. Performs no I/O.
 //!
+//! An *ownership marker* is a value stored on an external database site that identifies the server using the site, its
+//! *owner*. The owner renews the marker periodically by increasing its counter.
+//!
 //! Invariant: a marker is stored in the durable [`MarkerRecord`] before it is sent to the site. After any crash, the
 //! site therefore holds a recorded marker unless the site or the directory was replaced.
 
@@ -57,7 +60,8 @@ impl MarkerRecord {
 
     /// Returns the record to store before `next` replaces `site_marker` on the site.
     pub(super) fn with_pending(&self, site_marker: Option<OwnershipMarker>, next: OwnershipMarker) -> MarkerRecord {
-        // An earlier attempt can still succeed as long as the site holds the marker that it expects.
+        // Keep the pending markers while the site still holds the confirmed one, because a delayed compare-and-swap
+        // from an earlier attempt can still succeed.
         let mut pending = if site_marker == self.confirmed { self.pending.clone() } else { vec![] };
         if !pending.contains(&next) {
             pending.push(next);

@@ -1,8 +1,9 @@
 //! Ownership of PostgreSQL and MySQL sites. Detects a copied data directory, and a site that was emptied or restored.
 //!
-//! The standalone server or the cluster coordinator stores an ownership marker on each site, and advances it every few
-//! seconds by compare-and-swap. The data directory records the expected marker. `marker` compares the two, `guard` acts
-//! on the result, and `site` wraps a site with its guard. The other nodes of a cluster only compare.
+//! The standalone server or the cluster coordinator stores an *ownership marker* on each site: a record that identifies
+//! the server that is using the site. It advances the marker every few seconds by compare-and-swap. The data directory
+//! records the expected marker. The `marker` module compares the stored and expected markers, `guard` acts on the
+//! result, and `site` wraps a site with its guard. The other nodes of a cluster compare markers but do not write them.
 //!
 //! Invariant: a server does not use a site whose marker is renewed by another running server. A site whose marker has
 //! reverted to an older value is not used until the catalog records the data loss.
@@ -168,7 +169,8 @@ impl Ownership {
         Ok(())
     }
 
-    /// Wraps a site with its guard. A site opened with uncommitted options has no guard.
+    /// Wraps a site with its guard. A site opened with options from an uncommitted catalog change has no guard, and is
+    /// returned as is.
     pub(crate) fn guarded(&self, definition: &Definition, site: Arc<dyn Site>) -> Arc<dyn Site> {
         match self.guard(definition.id).filter(|guard| guard.definition.options == definition.options) {
             Some(guard) => Arc::new(GuardedSite { site, guard }),
@@ -206,8 +208,8 @@ impl Ownership {
         guard.verify(&*guard.probe, CheckPurpose::Confirm).await
     }
 
-    /// Waits for a limited time until each site is taken over, rejected or found to be down. Only a server whose
-    /// directory was relocated must wait for the previous owner's marker to expire.
+    /// Waits for a limited time until this server has taken ownership of each site, rejected it or found it to be down.
+    /// Only a server whose directory was relocated must wait for the previous owner's marker to expire.
     pub(crate) async fn await_takeover(&self, is_relocated: bool) {
         let guards = self.all();
         let checks = join_all(guards.iter().map(|guard| guard.admit(&*guard.probe)));
@@ -260,7 +262,8 @@ impl Ownership {
     }
 }
 
-/// Renews a site's marker and handles the loss of its data, until the site is dropped or altered or the node stops.
+/// Renews a site's marker and handles any data loss on the site. Runs until the site is dropped or altered, or the node
+/// stops.
 async fn monitor(handler: Weak<dyn DataLossHandler>, guard: Arc<OwnershipGuard>) {
     let site = guard.definition.id;
 
@@ -295,8 +298,8 @@ async fn record_loss(handler: &dyn DataLossHandler, guard: &OwnershipGuard) -> R
     Ok(())
 }
 
-/// Rebuilds the embedded replicas of fragments that also have a replica on a site that is newer than the restored data
-/// directory. Then makes the site usable.
+/// Handles a site that is newer than this server's restored data directory: rebuilds the embedded replicas of the
+/// fragments that also have a replica on that site, and then makes the site usable.
 async fn take_over(handler: &dyn DataLossHandler, guard: &OwnershipGuard) -> Result<()> {
     handler.handle_newer_site(guard.definition.id).await?;
     guard.check(&*guard.probe, CheckPurpose::TakeOver).await;

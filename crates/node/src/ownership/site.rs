@@ -1,4 +1,5 @@
-//! An external database site wrapped with its [`OwnershipGuard`].
+//! An external database site wrapped with its [`OwnershipGuard`], which checks the ownership marker stored on the site
+//! to detect use by another server or a restore from a backup.
 //!
 //! Invariant: rows are read or written only while the guard allows the site to be used. Any operation that can destroy
 //! another server's work (recovery, purging, terminating connections) is preceded by a new check.
@@ -96,7 +97,8 @@ impl Site for GuardedSite {
     }
 
     async fn in_doubt(&self) -> Result<Vec<PreparedName>> {
-        // Check afterwards, because a standby, whose marker is not checked, could be promoted in between.
+        // Check ownership after reading the list. A standby's marker is not checked, so with the opposite order a
+        // standby could pass the check and be promoted before the list is read.
         let names = self.site.in_doubt().await?;
         self.guard.verify(&*self.site, CheckPurpose::Verify).await?;
         Ok(names)
@@ -112,7 +114,7 @@ impl Site for GuardedSite {
     }
 
     /// Resolves a prepared branch without an ownership check, because the name belongs to a transaction of this
-    /// incarnation or comes from a checked list.
+    /// incarnation or comes from a list that was read with such a check.
     async fn finish(&self, name: &PreparedName, commit: bool) -> Result<FinishOutcome> {
         self.site.finish(name, commit).await
     }

@@ -1,5 +1,5 @@
-//! The task that backfills the replicas of one fragment and its co-located fragments on one site. It copies all of
-//! them, verifies all of them, and then promotes them atomically.
+//! The task that backfills the replicas of one fragment and its co-located fragments on one site. It copies the rows of
+//! all these replicas, verifies them, and then atomically promotes them to serving replicas.
 //!
 //! Invariant: transient errors are retried with backoff. Any other error stops the backfill and is reported.
 

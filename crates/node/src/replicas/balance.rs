@@ -87,8 +87,8 @@ pub(crate) fn not_clustered_error() -> Error {
         .hint("Start the first node of a cluster with --node-id, and further nodes with --join.")
 }
 
-/// Returns true if the node to be drained is down or has left. That is allowed only if `remove` is true, and is an
-/// error otherwise.
+/// Returns true if the node to be drained is down or has left the cluster. Returns an error instead if it is in one of
+/// these states and `remove` is false.
 fn is_lost(nodes: &[NodeInfo], leaving: NodeId, remove: bool) -> Result<bool> {
     let Some(info) = nodes.iter().find(|info| info.node == leaving) else {
         return Err(Error::new(ErrorKind::UndefinedObject, format!("node {leaving} does not exist"))
@@ -166,8 +166,8 @@ async fn run(manager: &ReplicaManager, request: RebalanceRequest, lost: Option<N
         tokio::select! {
             biased;
             result = move_fragment(manager, request) => result?,
-            // The node may hold writes that no other node has, so the operator must run another statement to remove it
-            // anyway.
+            // If the source node goes down, stop with an error. The node may hold writes that no other node has, so the
+            // operator must run another statement to remove it despite that.
             down = wait_until_down(&manager.node, from), if needs_source => {
                 if let Err(error) = cancel_move(&manager.node, &unit.table, &unit.fragment).await {
                     tracing::warn!(fragment = unit.fragment, %error, "could not cancel a move from a lost node");

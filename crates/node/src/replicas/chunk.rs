@@ -1,9 +1,9 @@
 //! One chunk of a backfill: a transaction that synchronizes or verifies a key range between two replicas.
 //!
 //! Lock order: the table lock in write mode, then rows on the first serving replica, then rows on the target replica.
-//! Writers use the same order. Before reading the target replica, both wait for partially applied commits that span the
-//! two replicas. While this transaction holds row locks, it never waits for a locked row on the serving replica. The
-//! chunk ends before that row instead.
+//! Writers use the same order. Before reading the target replica, this transaction and writers alike wait for commits
+//! that have been applied on only one of the two replicas. While this transaction holds row locks, it never waits for a
+//! locked row on the serving replica. The chunk ends before that row instead.
 
 use super::checkpoint::{BackfillCheckpoint, BatchSizer, ChunkProgress, Pass};
 use super::compare::{ChunkDiff, compare};
@@ -101,8 +101,8 @@ async fn process_chunk(
     {
         return Ok(ChunkOutcome::Differs(mismatch_error(&table, fragment_index, key, change)));
     }
-    // Check that the source was not restored from a backup since its last ownership check, because its rows must not
-    // overwrite newer ones.
+    // Check that the source site was not restored from a backup since it was last checked, because rows from a backup
+    // must not overwrite newer ones.
     node.sites.ownership.verify(source.site).await?;
     let written = changes.len() as u64;
     let changes = changes.into_iter().map(|(_, change)| change).collect();

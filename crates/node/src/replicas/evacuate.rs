@@ -1,7 +1,8 @@
-//! Replaces the group members on a node that is drained or removed.
+//! Replaces the replica group members that are on a node being drained or removed.
 //!
-//! Invariant: the roster keeps the node's sites as members until their replacements are built and count towards the
-//! commit quorum. An interrupted replacement continues in the background, and repeating the statement waits for it.
+//! Invariant: a group's roster (its stored list of members) keeps the node's sites as members until their replacements
+//! are built and count towards the commit quorum. An interrupted replacement continues in the background, and repeating
+//! the statement waits for it.
 
 use crate::context::NodeContext;
 use crate::groups::Roster;
@@ -21,10 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum time that a replacement may stall before the statement fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Checks that every group with a member on `leaving` has a spare node for it.
-///
-/// # Errors
-/// `NotInPrerequisiteState`, naming the group.
+/// Checks that every group with a member on `leaving` has a spare node on which to place a replacement member.
 pub(super) fn check_spare_nodes(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
     let (catalog, alive) = (node.catalog.latest(), alive_nodes(node));
     catalog.groups().try_for_each(|group| members_after_replacement(&catalog, group, &alive, leaving).map(drop))

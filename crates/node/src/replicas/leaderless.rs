@@ -1,6 +1,6 @@
 //! Repairs of leaderless tables that an operator requests.
 //!
-//! Invariant: a replica is invalidated only after the other replicas have all of its writes.
+//! Invariant: a replica is invalidated (marked for a rebuild) only after the other replicas have all of its writes.
 
 use crate::context::NodeContext;
 use crate::serving::maintenance_options;

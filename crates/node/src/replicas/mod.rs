@@ -1,11 +1,11 @@
 //! Online backfill of replicas: the targets of fragment moves, and replicas that were marked stale while their site was
 //! down.
 //!
-//! The catalog lists these replicas (`Fragment::joining`, `Fragment::stale_replicas`), and every writer also writes to the
-//! joining ones (`transaction/write/backfill.rs`). This module supplies the rows that existed before. One task per replica
-//! scans the fragment in chunks, with one transaction per chunk ([`chunk`]). The task copies, verifies, and then
-//! promotes the replica in the catalog ([`backfill`]). [`compare`] and [`checkpoint`] contain the logic that needs no
-//! I/O. [`stale`] marks replicas stale when their site is down, and starts their catch-up when it returns.
+//! The catalog lists these replicas (`Fragment::joining`, `Fragment::stale_replicas`), and every writer also writes to
+//! the joining ones (`transaction/write/backfill.rs`). This module supplies the rows that existed before. One task per
+//! replica scans the fragment in chunks, with one transaction per chunk ([`chunk`]). The task copies, verifies, and
+//! then promotes the replica in the catalog ([`backfill`]). [`compare`] and [`checkpoint`] contain the logic that needs
+//! no I/O. [`stale`] marks replicas stale when their site is down, and starts their catch-up when it returns.
 //!
 //! Invariants:
 //!

@@ -1,7 +1,8 @@
 //! Recreates a replica's table in an external database that has lost it.
 //!
 //! Invariant: a table is created or replaced only for a replica that is not serving according to the catalog, so an
-//! empty table is never read as the fragment's content. Adopted tables are never modified.
+//! empty table is never read as the fragment's content. Adopted tables, which were created outside Atoll, are never
+//! modified.
 
 use super::chunk::BackfillTarget;
 use crate::context::NodeContext;
@@ -42,7 +43,8 @@ pub(crate) async fn create_missing_tables(definitions: &IndexedCatalog, site: &d
             branch.rollback();
             match failure {
                 Some(error) if is_missing_table(&error) => match create(site, &replica).await {
-                    // Statements on this table keep failing, but the other replicas at the site can be rebuilt.
+                    // Only log the error. Statements on this table keep failing, but the other replicas at the site can
+                    // still be rebuilt.
                     Err(error) if !super::is_transient(&error) => {
                         tracing::error!(table = table.name, site = %id, %error, "could not recreate a table");
                     }
@@ -57,8 +59,8 @@ pub(crate) async fn create_missing_tables(definitions: &IndexedCatalog, site: &d
     Ok(())
 }
 
-/// Returns true if the table of a replica that is catching up differs from its definition, and the source can refill
-/// it.
+/// Returns true if the table of a replica that is catching up differs from the definition in the catalog, and the
+/// source replica is readable, so that a new table can be filled from it.
 pub(super) async fn needs_new_table(node: &Arc<NodeContext>, target: BackfillTarget) -> Result<bool> {
     let txn = Txn::begin(node, maintenance_options());
     let Some((source, replica)) = stale_replica(&txn, target)? else { return Ok(false) };

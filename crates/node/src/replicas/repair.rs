@@ -21,8 +21,8 @@ use std::time::Duration;
 /// Timeout for a repair that is forwarded to the coordinator. A repair may copy a whole fragment.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Records that a site has lost committed writes. Its replicas catch up from the others, and fragments that have no
-/// other serving replica return an error from now on.
+/// Records that a site has lost committed writes. Its replicas catch up from the others. From now on, access to a
+/// fragment that has no other serving replica returns an error.
 pub(crate) async fn report_lost_site(node: &Arc<NodeContext>, site: SiteId) -> Result<()> {
     let name = node.catalog.latest().site_name(site);
     stale::apply_replica_change(node, CatalogCommand::MarkSiteDataLost { site: name.clone() }).await?;

@@ -1,5 +1,6 @@
-//! The task that runs one repartition. It copies the rows of the source fragments to the targets, with one transaction
-//! per chunk, compares the digests, and then switches to the targets.
+//! The task that runs one repartition (a split or merge). It copies the rows of the source fragments to the target
+//! fragments that will replace them, with one transaction per chunk. It then compares the digests of sources and
+//! targets, and switches to the targets.
 //!
 //! Progress is not persisted. After a crash the task starts again at the first row, and writes only the missing rows.
 //!

@@ -1,4 +1,5 @@
-//! Starts a repartition and waits for it to finish.
+//! Starts a repartition (a split or merge) and waits for it to finish. The *target fragments* are the new fragments
+//! that will replace the existing ones.
 //!
 //! Invariant: if writers cannot keep the target fragments up to date, no catalog that lists them as targets is ever
 //! committed. In that case, a single transaction starts the repartition, fills the targets and switches to them.
@@ -31,7 +32,7 @@ const MAX_SAMPLED_KEYS: usize = 4096;
 pub(super) struct StartedRepartition {
     table: RelationId,
     id: RepartitionId,
-    /// The table's generation before the switch.
+    /// The table's repartitioning generation before the switch to the target fragments, which increases it.
     generation: u64,
     /// The names of the target fragments.
     pub(super) targets: Vec<String>,
@@ -116,7 +117,8 @@ fn coordinator_changed_error() -> Error {
     .indeterminate()
 }
 
-/// Returns the key at which to split a range: the median of its load, or else of its rows.
+/// Returns the key at which to split a range fragment: the median key of its load if that is usable, and otherwise the
+/// median key of its rows.
 async fn choose_split_key(
     node: &Arc<NodeContext>,
     catalog: &Catalog,

@@ -17,7 +17,8 @@ const MIN_SAMPLE_SIZE: usize = 16;
 /// Share of the load above which a single key is dominant.
 const DOMINANT_SHARE: f64 = 0.75;
 
-/// Share of ascending steps in a sample above which the keys are considered to be accessed in ascending order.
+/// The fraction of consecutive key pairs in a sample that must be increasing for the access pattern to count as
+/// ascending.
 const ASCENDING_SHARE: f64 = 0.9;
 
 /// The load on a fragment, or on a set of co-located fragments.
@@ -106,7 +107,8 @@ pub(super) async fn co_located_loads(node: &Arc<NodeContext>, tables: &[Arc<Tabl
     let mut gathered = gather(node, Some(tables.iter().map(|table| table.id).collect())).await;
     let mut loads = vec![Load::default(); tables.first().map_or(0, |root| root.fragments.len())];
     for table in tables {
-        // An indirectly derived table's keys identify parent rows and are not fragmentation keys.
+        // For a table that is placed by looking up its parent row, the sampled keys identify parent rows and are not
+        // fragmentation keys, so ignore them.
         let has_other_keys = matches!(table.fragmentation, Fragmentation::Derived { direct: false, .. });
         for (sum, fragment) in loads.iter_mut().zip(&table.fragments) {
             let load = gathered.remove(&fragment.id).unwrap_or_default();

@@ -81,7 +81,7 @@ impl SplitManager {
         all
     }
 
-    /// Returns the error for which this node has aborted, or is about to abort, a repartition.
+    /// Returns the error that caused this node to abort a repartition. The abort may not be committed yet.
     pub(crate) fn abort_error(&self, repartition: RepartitionId) -> Option<Error> {
         self.finished.lock().iter().find(|(finished, ..)| *finished == repartition)?.2.clone()
     }

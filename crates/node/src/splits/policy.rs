@@ -1,11 +1,11 @@
 //! The policy for load-based splits and merges: a state machine without I/O that receives a table and its loads about
 //! once a second.
 //!
-//! A fragment is *hot* above a threshold that rises with the load on the other fragments. An even load therefore never
-//! causes a split, however high it is, and splitting always terminates.
+//! A fragment is *hot* if its load exceeds a threshold that rises with the load on the other fragments. An evenly
+//! spread load therefore never causes a split, however high it is, and splitting always terminates.
 //!
-//! Invariants: only fragments that were split by load are merged by load. They are merged only if their combined load
-//! has been far below the split threshold for a long time, so a steady load never causes oscillation.
+//! Invariants: the policy merges only fragments that resulted from a load-based split. They are merged only if their
+//! combined load has been far below the split threshold for a long time, so a steady load never causes oscillation.
 
 use super::load::Load;
 use crate::rows::Key;
@@ -81,7 +81,7 @@ pub(super) fn split_obstacle(table: &Table, fragment_index: usize, load: &Load) 
     }
 }
 
-/// Returns the lower and upper halves of each fragment that was split by load, if neither has been split since.
+/// Returns the positions of the lower and upper halves of each load-based split, if neither half has been split since.
 fn siblings(table: &Table) -> Vec<(usize, usize)> {
     use FragmentBounds::{Hash, Range};
     let find = |predicate: &dyn Fn(&FragmentBounds) -> bool| table.fragments.iter().position(|f| predicate(&f.bounds));

@@ -1,5 +1,5 @@
-//! A member's end of the stream to the coordinator. The member joins the term, sends heartbeats, and receives view
-//! changes and lock grants.
+//! A member's end of the stream to the coordinator. The member joins the term, sends heartbeats, and receives lock
+//! grants and changes to the *view*, the list of the term's current members.
 //!
 //! Invariant: this node's membership ends when the stream closes or the lease expires.
 
@@ -34,7 +34,8 @@ impl Term {
         };
         let (sender, receiver) = mpsc::unbounded_channel();
         let term = Arc::new(Term::new(links, me, ClusterLocks::new(sender.clone())));
-        // This node has no record of earlier partially applied commits.
+        // This node has no record of commits that were partially applied before it joined, so assume that every
+        // participant may have some.
         term.mark_unapplied(None);
         term.clone().spawn_stream_tasks(outgoing, incoming, sender, receiver);
         // The node gets its lease with the response to its first heartbeat.
@@ -102,7 +103,7 @@ impl Term {
         let max_incarnation = {
             let mut current_view = self.view.lock();
             if current_view.iter().any(|member| !view.contains(member)) {
-                // Do this before installing the view, after which departed members are no longer consulted.
+                // Record this before installing the view, because reads no longer consult departed members afterwards.
                 self.mark_unapplied(None);
             }
             let max_incarnation = current_view.iter().chain(&view).map(|member| member.number).max();
@@ -121,7 +122,7 @@ impl Term {
         loop {
             let _ = sender.send(MemberMessage::Heartbeat(self.now()));
             tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-            // Allow extra time for the first responses.
+            // Skip the lease check for the first two seconds, to allow time for the first lease to arrive.
             if self.now() > started_at + 2_000_000 {
                 self.check_lease()?;
             }

@@ -4,20 +4,23 @@
 //! Every node coordinates its own transactions. State that a standalone server keeps in memory must be shared among the
 //! nodes of a term, with as few messages as possible:
 //!
-//! | state | mechanism |
-//! |---|---|
-//! | membership | the coordinator maintains the *view*, the list of current members (`cluster_coordinator`, [`atoll_protocol::view`]) |
-//! | table locks and the catalog lock | each node caches them until another node requests them (`locks`, [`atoll_protocol::locks`]) |
-//! | the current catalog | the node that changed it notifies all others, and releases its locks once they acknowledge |
-//! | reads across participants | each node reports whether its own commits were partially applied during the read (`coordinator/reads.rs`) |
-//! | acknowledged but unapplied commits | all nodes are notified before the client ([`Term::unapplied_version`]) |
-//! | sequence positions, backfills, dropped fragments | managed by the coordinator, to which other nodes send requests |
+//! - Membership: the coordinator maintains the *view*, the list of current members (`cluster_coordinator`,
+//!   [`atoll_protocol::view`]).
+//! - Table locks and the catalog lock: each node caches them until another node requests them (`locks`,
+//!   [`atoll_protocol::locks`]).
+//! - The current catalog: the node that changed it notifies all others, and releases its locks once they acknowledge.
+//! - Reads across participants: each node reports whether any of its own commits was applied at only some of the
+//!   participants during the read (`coordinator/reads.rs`).
+//! - Acknowledged but unapplied commits: all nodes are notified of such a commit before it is acknowledged to the
+//!   client ([`Term::unapplied_version`]).
+//! - Sequence positions, backfills and dropped fragments: the coordinator manages them, and other nodes send it
+//!   requests.
 //!
 //! A failed node is fenced at the sites and in the replicated metadata, and the coordinator recovers its unfinished
 //! transactions. If the coordinator fails, a new term starts, much like a restart.
 //!
-//! Invariant: a node serves requests only while its lease is valid ([`Term::check_lease`]), and its locks are not reassigned
-//! before the lease has expired.
+//! Invariant: a node serves requests only while its lease is valid ([`Term::check_lease`]), and its locks are not
+//! reassigned before the lease has expired.
 
 mod locks;
 mod member;
@@ -255,7 +258,8 @@ impl Term {
         self.view.lock().iter().copied().filter(|member| *member != self.me).collect()
     }
 
-    /// Returns true if a node has left the term since `instant`, so that its commits can no longer be checked.
+    /// Returns true if a node has left the term since `instant`. That node can no longer be asked whether its commits
+    /// were partially applied.
     pub(crate) fn has_member_left_since(&self, instant: Instant) -> bool {
         self.unapplied.lock().last_failure_at.is_some_and(|last| last >= instant)
     }

@@ -1,4 +1,5 @@
-//! The protocol by which a read across participants checks other nodes for partially applied commits.
+//! The protocol by which a read across several participants checks other nodes for partially applied commits: commits
+//! that are visible at some of those participants but not yet at the others.
 
 use super::wire::{self, ReadInstruction, StreamRequest};
 use super::{Term, term_ended};

@@ -4,9 +4,9 @@
 //! variants is part of the format.
 //!
 //! Two releases must interoperate during a rolling upgrade, so existing messages never change. New variants are
-//! appended, and [`NodeRequest::min_version`] returns the version that introduced each. A message carries the oldest version
-//! that supports it, so an older node rejects only the requests that it does not support, and the sender proceeds
-//! without them.
+//! appended, and [`NodeRequest::min_version`] returns the version that introduced each. A message carries the oldest
+//! version that supports it, so an older node rejects only the requests that it does not support, and the sender
+//! proceeds without them.
 //!
 //! Invariant: a message sent in one term is never accepted in another.
 
@@ -56,7 +56,7 @@ pub(crate) enum MemberMessage {
     ReleaseLock(Resource, Option<Mode>, u64),
     /// A heartbeat. Its timestamp is echoed in [`CoordinatorMessage::Lease`].
     Heartbeat(u64),
-    /// Acknowledges this version of the view.
+    /// Acknowledges this version of the view, the list of the term's current members.
     AckView(u64),
     /// The member has finished all its work and is leaving.
     Leave,

@@ -164,8 +164,9 @@ impl Branches<'_> {
         Ok(branch)
     }
 
-    /// Acquires an admission permit unless the transaction already has one. `may_block_others` forces the short wait
-    /// even if it holds no locks or branches.
+    /// Acquires an admission permit unless the transaction already has one. A transaction that holds locks or branches
+    /// waits only briefly, and then proceeds without a permit. `may_block_others` forces that behavior even if it holds
+    /// neither.
     pub(super) async fn admit(&self, timeout: Duration, may_block_others: bool) -> Result<()> {
         let mut permit = self.branch_set.permit.lock().await;
         if permit.is_none() {
@@ -271,12 +272,12 @@ impl Branches<'_> {
     }
 
     /// Returns `outcome`, the result of a call to `site`. If the site is down and its replicas can be marked stale,
-    /// requests that and returns a retryable error instead.
+    /// requests that they be marked and returns a retryable error instead.
     pub(super) fn detect_site_failure<T>(&self, site: SiteId, outcome: Result<T>) -> Result<T> {
         let Err(error) = outcome else { return outcome };
         let definitions = self.catalog.definitions();
         if error.kind() == ErrorKind::SerializationFailure && definitions.is_group(site) {
-            // The group may have lost its leader, in which case a retry on the next one can succeed.
+            // The group may have lost its leader, in which case a retry on the next leader can succeed.
             self.branch_set.state.lock().failed_site = Some(site);
         }
         if error.kind() != ErrorKind::SiteUnavailable || !definitions.can_mark_site_stale(site, false) {

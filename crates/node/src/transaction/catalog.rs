@@ -54,7 +54,8 @@ impl CatalogView<'_> {
     /// Checks that `table` is still the current definition. Under the table's lock, it then remains current.
     pub(super) fn check_current(&self, table: &Arc<Table>) -> Result<()> {
         let state = self.catalog_state.lock();
-        // Compare the topic too, because its events are also written for each consumer.
+        // If the table belongs to a topic, compare the topic's definition too, because events are also written for each
+        // of its consumers.
         let is_current_in = |newest: &IndexedCatalog| {
             newest.tables.get(&table.id).is_some_and(|t| Arc::ptr_eq(t, table))
                 && newest.topics.get(&table.id) == state.definitions.topics.get(&table.id)
@@ -128,7 +129,7 @@ impl CatalogView<'_> {
     }
 
     /// Returns true if `table` is the newest definition. A statement that rereads its rows may have been planned with
-    /// an older one than the transaction now sees.
+    /// an older definition than the one that the transaction now sees.
     fn is_newest_definition(&self, table: &Arc<Table>) -> bool {
         self.node.catalog.current.load().tables.get(&table.id).is_some_and(|current| Arc::ptr_eq(current, table))
             // The holder of the catalog lock always has the newest catalog.
@@ -157,7 +158,7 @@ impl CatalogView<'_> {
         let error = Error::new(ErrorKind::SerializationFailure, format!("{change} since the statement began"))
             .hint("Retry the transaction.")
             .table(&table.name);
-        // A transaction without table locks has only read.
+        // A transaction without table locks has only read, so it has had no effect yet.
         Err(if self.lock_set.is_empty() { error.before_any_effect() } else { error })
     }
 }

@@ -1,13 +1,13 @@
 //! Commits a transaction, with one durable write at a single participant or an atomic commit across several.
 //!
-//! A participant takes part in the commit decision if the transaction has written there. It also does if the
+//! A participant takes part in the commit decision if the transaction has written there. It also takes part if the
 //! transaction holds locks there on which writes elsewhere may depend, because those locks must last until the
 //! decision. The read set of a serializable transaction at an embedded site counts as such a lock, which prevents write
 //! skew across nodes. At every other participant the transaction has only read. Such a participant is released or, if
-//! its engine validates reads, votes by committing.
+//! its engine validates reads at commit, is committed, and the success of that commit is its vote.
 //!
-//! A catalog change is a write at the home participant. For a transaction that also changes tables on other sites, the
-//! new catalog is therefore written together with the commit decision.
+//! A catalog change is a write at the participant of the home site. For a transaction that also changes tables on other
+//! sites, the new catalog is therefore written together with the commit decision.
 //!
 //! Invariant: locks are released once the outcome is known and any committed catalog is published, even if the session
 //! has stopped waiting.
@@ -107,8 +107,8 @@ impl Committer<'_> {
 
     /// Locks the set of serving replicas for the commit of a serializable writer, and checks that it has not changed.
     ///
-    /// Reads are validated on the replicas where they ran. Writers on newly serving replicas would not conflict with
-    /// them.
+    /// Reads are validated on the replicas where they ran. Validation would miss a conflict with a transaction that
+    /// writes to a replica that has started serving since then.
     async fn lock_serving_replicas(&self, has_writes: bool) -> Result<Option<ServingGuard<'_>>> {
         if !has_writes || self.options.isolation != Isolation::Serializable {
             return Ok(None);

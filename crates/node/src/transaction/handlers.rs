@@ -1,4 +1,5 @@
-//! Constructs the handlers of a [`Txn`]. This file lists which state each handler may use.
+//! Constructs the handlers of a [`Txn`]. A handler is a struct that borrows the parts of the transaction's state that
+//! it needs for one responsibility. This file lists which state each handler may use.
 //!
 //! Invariant: a handler owns nothing, so it is cheap to construct and is used for one call.
 

@@ -35,8 +35,8 @@ struct UsedReplica {
     site: SiteId,
     /// True if the replica has caught up for the current statement, or is queued to.
     is_current: bool,
-    /// True if rows are locked on the replica. It then no longer catches up, because a merge could block on those
-    /// locks.
+    /// True if this transaction has locked rows on the replica. The replica then no longer catches up for it, because
+    /// merging changes from other replicas could block on those locks.
     is_locked: bool,
     is_written: bool,
 }
@@ -114,8 +114,8 @@ impl LeaderlessAccess<'_> {
         Ok(route.restrict_to(site))
     }
 
-    /// Makes the chosen replicas catch up. `is_snapshot_read` is true if the snapshots must include the merged changes.
-    /// Locking reads see the latest rows anyway.
+    /// Makes the chosen replicas catch up. `is_snapshot_read` is true if the transaction's snapshots must include the
+    /// changes merged during the catch-up. Locking reads see the latest rows anyway.
     pub(super) async fn catch_up(&self, is_snapshot_read: bool) -> Result<()> {
         if self.leaderless_state.lock().may_read() {
             return Ok(());
@@ -176,8 +176,8 @@ impl LeaderlessAccess<'_> {
         Ok(())
     }
 
-    /// Discards pending catch-ups after a rollback to a savepoint, so that the next statement does not wait for those
-    /// that failed.
+    /// Discards pending catch-ups after a rollback to a savepoint, so that the next statement does not wait for
+    /// catch-ups that failed.
     pub(super) fn discard_pending_catch_up(&self) {
         let mut state = self.leaderless_state.lock();
         for (fragment, _) in std::mem::take(&mut state.pending_catch_up) {
@@ -187,7 +187,8 @@ impl LeaderlessAccess<'_> {
         }
     }
 
-    /// Rejects a write with a request ID to a table that does not record them, because a retry would be applied twice.
+    /// Rejects a write with a request ID to a table that does not record request IDs, because a retry would be applied
+    /// twice.
     pub(super) fn check_supports_request_id(&self, table: &Table) -> Result<()> {
         if table.leaderless().is_some() || self.leaderless_state.lock().request_id.is_none() {
             return Ok(());

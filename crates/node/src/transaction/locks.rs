@@ -66,8 +66,8 @@ impl Locker<'_> {
         if let Some(ddl) = self.catalog_state.lock().ddl.clone() {
             return Ok(ddl);
         }
-        // The change may not involve external databases, so wait only briefly. Idle transactions there must not block
-        // DDL.
+        // Wait only briefly for an admission permit, because the change may not involve external databases. Idle
+        // transactions on those databases must not block DDL.
         self.branches.admit(BYPASS_TIMEOUT, true).await?;
         let is_deadlocked = || self.node.deadlocks().detect_local_deadlock(self.id);
         let request =

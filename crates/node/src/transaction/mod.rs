@@ -7,7 +7,7 @@
 //! |---|---|
 //! | catalog, locks and branches | `catalog`, `pending_catalog`, `locks`, `row_locks`, `branches`, `statement` |
 //! | reads | `snapshots`, `reader`, `usage` |
-//! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_fill` |
+//! | writes | `placement`, `write`, `constraints`, `leaderless`, `target_backfill` |
 //! | schema changes | `schema` |
 //! | commit | `commit` |
 //!

@@ -60,7 +60,7 @@ impl CatalogOverlay {
         }
         for (id, sequence) in &self.current.sequences {
             if !self.base.sequences.contains_key(id) {
-                // Only the coordinator holds sequence leases.
+                // Only the coordinator reserves blocks of sequence values.
                 let serves_locally = node.role.term.as_ref().is_none_or(|term| term.is_coordinator());
                 node.sequences.write_created(sequence, branch, serves_locally).await?;
             }
@@ -101,8 +101,9 @@ impl CatalogOverlay {
     }
 }
 
-/// Returns all replicas that must be purged when they are dropped. Adopted tables are never purged, but are included
-/// for replica groups, which must remove their record of them.
+/// Returns all replicas that must be purged when they are dropped. Adopted tables (existing tables of an external
+/// database) are never purged. They are included only if their site is a replica group, which must remove its record of
+/// them.
 pub(super) fn purgeable_replicas(catalog: &Catalog) -> impl Iterator<Item = Purge> {
     let replicas_of = move |f: &Fragment| {
         let (id, sites) =

@@ -145,8 +145,8 @@ impl Placement<'_> {
                 break;
             }
         }
-        // The parent's rows may have moved since the statement began. From now on, the caller's lock on the child table
-        // prevents that.
+        // The parent table's rows may have moved since the statement began, so check that its definition is still
+        // current. The caller's lock on the child table prevents any later move.
         if !self.catalog.sees_newest_catalog() {
             self.catalog.check_current(parent)?;
         }

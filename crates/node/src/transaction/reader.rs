@@ -56,8 +56,9 @@ impl Reader<'_> {
         columns: &[usize],
     ) -> Result<Option<Row>> {
         self.record_read(fragment);
-        // While reads are being recorded, their versions refer to the transaction's snapshot, so a direct read is not
-        // allowed. The exception is a standalone server, which tracks the versions of external databases itself.
+        // While reads are being recorded, the recorded fragment versions refer to the transaction's snapshot, so a read
+        // outside the transaction is not allowed. The exception is a standalone server, which tracks the versions of
+        // external databases itself.
         let may_read_directly = !self.usage.is_recording() || self.node.role.term.is_none();
         if may_read_directly && let Some((site, replica)) = self.site_for_direct_read(fragment)? {
             self.node.meters.count_key(&fragment.table, fragment.position, key);
@@ -87,7 +88,7 @@ impl Reader<'_> {
         let serving = self.node.sites.reachable(reads);
         // Prefer a site that the statement already reads from, so that joins can be pushed down.
         let co_located = serving.iter().find(|site| choices.iter().any(|(_, chosen)| chosen == *site)).copied();
-        // Versions are not comparable across replicas, so always use the same replica when reads are recorded.
+        // Fragment versions are not comparable across replicas, so always use the same replica when reads are recorded.
         let is_recording = self.usage.is_recording();
         let fixed_choice =
             || serving.get(fragment.id.0 as usize % serving.len().max(1)).copied().filter(|_| is_recording);
@@ -178,8 +179,8 @@ impl Reader<'_> {
     }
 
     /// Returns the site from which a row can be read outside the transaction with the same result. That holds in
-    /// `ReadCommitted` if the transaction has no locks or writes there. The home participant is excluded, because a
-    /// branch there is cheap.
+    /// `ReadCommitted` if the transaction has no locks or writes there. The participant of the home site is excluded,
+    /// because a branch there is cheap.
     fn site_for_direct_read(&self, fragment: &FragmentRef) -> Result<Option<(Arc<dyn Site>, Replica)>> {
         if self.node.coordinator.has_single_participant() || self.options.isolation != Isolation::ReadCommitted {
             return Ok(None);

@@ -30,7 +30,8 @@ pub(super) struct SnapshotSet {
     planned_participants: Vec<ParticipantId>,
     /// Participants whose snapshots are taken and mutually consistent.
     open_participants: Vec<ParticipantId>,
-    /// A time on the transaction coordinator's ledger that precedes all of the snapshots.
+    /// A logical time that precedes all of the snapshots. It comes from the transaction coordinator's ledger, its
+    /// record of the commits that span participants.
     since: Option<LedgerTime>,
 }
 

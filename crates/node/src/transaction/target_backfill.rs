@@ -27,8 +27,8 @@ pub(crate) struct TargetFiller<'a> {
 }
 
 impl TargetFiller<'_> {
-    /// Locks rows of a source fragment and copies them to their targets. Returns the keys that were skipped because
-    /// other transactions have locked them.
+    /// Locks rows of a source fragment and copies them to their target fragments. Returns the keys that were skipped
+    /// because other transactions have locked them.
     pub(crate) async fn copy_to_targets(
         &self,
         table: &Arc<Table>,
@@ -44,7 +44,7 @@ impl TargetFiller<'_> {
             match (locked.locked, locked.row) {
                 (false, _) => skipped.push(key),
                 (true, Some(row)) => changes[target_for_row(table, &row)?].push(RowChange::Insert(row)),
-                // The transaction that deleted the row has also written to the targets.
+                // The transaction that deleted the row has also deleted it from the targets.
                 (true, None) => {}
             }
         }
@@ -52,8 +52,8 @@ impl TargetFiller<'_> {
         Ok(skipped)
     }
 
-    /// Copies all rows of a table to its empty target fragments. The caller must have locked the table exclusively and
-    /// filled the targets of its parent.
+    /// Copies all rows of a table to its empty target fragments. The caller must have locked the table exclusively and,
+    /// for a derived table, filled the target fragments of its parent table.
     pub(crate) async fn fill_targets(&self, table: &Arc<Table>) -> Result<()> {
         if let Some(replicator) = self.node.replicator.as_ref().filter(|_| table.leaderless().is_some()) {
             replicator.copy_request_ids(table).await?;

@@ -1,4 +1,5 @@
 //! The replicas that a statement has used, for statistics, and the fragments that it has read, for the result cache.
+//! The cache uses fragment *versions* to detect that a fragment has changed.
 //!
 //! Invariant: a fragment in an external database has no version while this transaction may still change it.
 

@@ -101,7 +101,8 @@ pub(super) async fn differences<'c>(
                 differing.push((part, digests));
             }
         }
-        // NULL or duplicate keys, written outside Atoll, belong to no part or produce a part that is no smaller.
+        // Check that the split made progress. Rows written outside Atoll can prevent that: a NULL key belongs to no
+        // part, and duplicate keys can produce a part that is no smaller than the whole range.
         let is_split = sum == digests && differing.iter().all(|(_, digests)| max_rows(*digests) < row_count);
         if is_split && differing.len() * 2 <= count {
             stack.extend(differing.into_iter().rev());

@@ -214,7 +214,8 @@ impl<'t> Verifier<'t> {
         replicas
     }
 
-    /// Checks a single replica for drift and misplaced rows. Returns false if its rows cannot be read.
+    /// Checks a single replica for drift (differences from the catalog's definition) and for rows that belong to
+    /// another fragment. Returns false if its rows cannot be read.
     async fn check_replica(&mut self, checked_replica: &CheckedReplica, fragment_index: usize) -> bool {
         let drift = match checked_replica.run_step(checked_replica.branch.drift(&checked_replica.replica)).await {
             Ok(drift) => drift,

@@ -1,8 +1,8 @@
 //! Finds orphaned prepared transactions, which no coordinator will resolve.
 //!
-//! Invariant: a transaction is reported as orphaned only if it has no known decision in two listings taken some time
-//! apart. A transaction that a live coordinator is finishing, even one of another cluster that shares the database, is
-//! gone by the second listing.
+//! Invariant: a transaction is reported as orphaned only if it appears without a known commit decision in two listings
+//! of the prepared transactions, taken some time apart. A transaction that a live coordinator is finishing, even one of
+//! another cluster that shares the database, is gone by the second listing.
 
 use crate::context::NodeContext;
 use atoll_ports::cluster::InDoubt;

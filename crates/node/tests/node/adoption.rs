@@ -1,4 +1,5 @@
-//! Adoption of existing tables as fragment replicas: validation, use, truncation, and their survival after DROP.
+//! Adoption of existing tables in external databases as fragment replicas: validation, use, truncation, and their
+//! survival after DROP.
 
 use crate::fixture::{
     self, by_list, fully_replicated, insert, int, list_fragment, references, short_timeout_options, table, text,

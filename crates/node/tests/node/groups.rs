@@ -1,5 +1,5 @@
 //! Tests replica groups on each engine: crashes at every step of logging, committing and applying, locks lost with a
-//! connection, and fencing of a group driver that another process has replaced.
+//! connection, and fencing of a group's driver (which orders its log) after another process has replaced it.
 
 use crate::fixture::{self, list_fragment};
 use crate::rig::*;
@@ -69,7 +69,8 @@ fn crash_at_every_step(members: MemberEngine) -> TestResult {
         (Isolation::Serializable, [(1, -1), (4, 1)], [0, -1, 1]),
     ] {
         let (mut step, mut acknowledged_steps) = (0, 0);
-        // Continue past the acknowledgement, because the three appliers commit after it.
+        // Keep injecting crashes at steps after the acknowledgement, because the tasks that apply the log on the three
+        // members commit after it.
         while acknowledged_steps < 6 {
             let (before, incarnation) = (rig.balances()?, rig.incarnation());
             incarnation.faults.crash_at(step);
@@ -118,8 +119,9 @@ fn no_lost_update_when_connection_loses_its_locks() -> TestResult {
     incarnation.block_on(transfer(&*first, &[(1, 1)]))?;
     incarnation.faults.pause_at(0);
     let first = incarnation.spawn(async move { first.commit().await });
-    // Find the transaction's backend: the only one that has written to two tables (the row and the commit marker).
-    // Preparing a statement also takes the table lock, but execution follows immediately, so require some idle time.
+    // Find the transaction's backend: the only one that has written to two tables (the account's table and the one that
+    // records the commit). Merely preparing a statement also takes the table lock, but execution follows immediately,
+    // so require the backend to have been idle for a while.
     let kill = "SELECT count(pg_terminate_backend(pid)) FROM (\
         SELECT pid FROM pg_stat_activity JOIN pg_locks USING (pid) JOIN pg_class c ON c.oid = relation \
         WHERE state = 'idle in transaction' AND state_change < now() - interval '300 ms' \

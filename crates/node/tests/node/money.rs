@@ -1,5 +1,5 @@
-//! Concurrent transfers between participants, with reads across all of them. The total is conserved, and no read sees a
-//! partial transfer.
+//! Concurrent money transfers between accounts at different participants, with reads across all of them. The total is
+//! conserved, and no read sees a partial transfer.
 #![allow(clippy::print_stderr, reason = "the tests print their statistics")]
 
 use crate::fixture;

@@ -258,7 +258,7 @@ fn move_waits_while_target_site_is_down(engines: [Engine; 2]) -> TestResult {
     let initial_rows = create_and_fill_table(&rig, 3000)?;
     begin_move(&rig)?;
     rig.crash_database(1);
-    // The new replica's site is down, so it is marked stale and writes can continue.
+    // The new replica's site is down, so the replica is marked stale and writes can continue.
     let stop = Arc::<AtomicBool>::default();
     let tasks = start_writers(rig.incarnation(), &initial_rows, &stop);
     wait_until("the replica is marked stale", || {
@@ -511,7 +511,7 @@ async fn row_lock_blocks_switch_to_new_replica() -> atoll_model::Result<()> {
     let holder = loop {
         let holder = test_node.node.begin(long_lock_timeout());
         test_node.node.maintenance().move_fragment(MoveRequest { wait: false, ..move_request("t_b", "s3") }).await?;
-        // The catalog has changed since the holder began, but not this fragment.
+        // The catalog has changed since the `holder` transaction began, but the fragment that it locks has not.
         holder.lock(&fragment, &[vec![int(5)]], LockMode::Exclusive, LockWait::Wait).await?;
         if first_replica_site("t_b").as_deref() == Some("s2") {
             break holder;

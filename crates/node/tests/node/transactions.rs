@@ -108,7 +108,7 @@ fn resolves_orphaned_transactions_manually() -> TestResult {
     rig.create_accounts()?;
     let node = rig.node().clone();
     eventually(|| !ready_value(node.views().transactions_log()).is_empty())?;
-    // The name has the form `atoll_<cluster>_…`.
+    // Extract the cluster ID from a transaction name, which has the form `atoll_<cluster>_…`.
     let name = ready_value(node.views().transactions_log())[0].name.clone();
     let cluster = name.split('_').nth(1).ok_or("no cluster")?.to_owned();
     let site = node.catalog().site("pa").map(|s| s.id.0).ok_or("no site")?;

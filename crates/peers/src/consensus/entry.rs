@@ -37,7 +37,7 @@ pub(super) enum Command {
     CreateCluster(Arc<InitialState>),
     /// Applies a transaction's writes atomically, at most once, and only in the epoch in which they were made.
     Commit(Arc<Commit>),
-    /// Changes the coordinator's register if it has the expected value.
+    /// Changes the register that names the coordinator, if it has the expected value.
     Propose(Proposal),
     /// Rejects all further commits of `incarnation_id`. Applies only in `epoch`.
     Fence { epoch: u64, incarnation_id: u64 },

@@ -1,4 +1,4 @@
-//! `ADD NODE`: a cluster invites a spare node to join.
+//! `ADD NODE`: a cluster invites a spare node (one started with `--spare`) to join.
 //!
 //! A spare node has no peer addresses. The invitation provides them, and the node then joins like any other (see
 //! `members`).

@@ -47,8 +47,8 @@ pub(super) struct Log {
     pub(super) stored: StoredIndex,
 }
 
-/// The times at which register changes were appended to this node's log. That may be long before they are committed,
-/// but it is always after the proposer started counting its lease.
+/// The times at which changes of the register that names the coordinator were appended to this node's log. An append
+/// may happen long before the change is committed, but always after the proposer started counting its lease.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ArrivalTimes(Arc<Mutex<BTreeMap<u64, Instant>>>);
 

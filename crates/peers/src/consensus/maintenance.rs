@@ -82,8 +82,8 @@ async fn refresh_from_leader(peer: &Peer) {
     *peer.lags.lock() = reported.unwrap_or_default();
 }
 
-/// Requests the member list from the leader, if that is another node. A removed node gets no leader updates, so it
-/// requests a redirect from other members.
+/// Requests the member list from the leader, if that is another node. A removed node is no longer told who the leader
+/// is, so it asks other members, which redirect it.
 async fn fetch_members(peer: &Peer) -> Option<Lags> {
     let mut next: Vec<String> = peer.members().into_iter().map(|member| member.address).collect();
     next.shuffle(&mut rand::rng());

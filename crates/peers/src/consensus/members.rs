@@ -115,7 +115,8 @@ pub async fn check_cluster(transport: &dyn Transport, own_address: &str, address
     for response in join_all(calls).await {
         match response {
             Err(RpcError::Remote(error)) if error.kind() == ErrorKind::InvalidAuthorization => rejection = Err(error),
-            // A node of this cluster rejects the request while it starts.
+            // A node of this cluster rejects the request with a different error while it is starting, so such an error
+            // counts as a match.
             Ok(_) | Err(RpcError::Remote(_)) => return Ok(()),
             Err(_) => {}
         }

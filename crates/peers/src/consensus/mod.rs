@@ -1,8 +1,9 @@
 //! The small state machine that all nodes of a cluster share, replicated with Raft (Ongaro, Ousterhout, *In Search of
 //! an Understandable Consensus Algorithm*, 2014; [`openraft`]).
 //!
-//! It contains the cluster metadata (catalog, commit decisions, sequence positions), the coordinator's register, the
-//! members and the cluster ID. Every node has a replica in its own store.
+//! It contains the cluster metadata (catalog, commit decisions, sequence positions), the coordinator's register (the
+//! value that names the current coordinator and its epoch), the members and the cluster ID. Every node has a replica in
+//! its own store.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -324,7 +325,8 @@ impl RpcHandler for Consensus {
         let is_raft_rpc =
             matches!(request, ConsensusRequest::Append(_) | ConsensusRequest::Vote(_) | ConsensusRequest::Install(_));
         if is_raft_rpc && u64::from(from.0) == *node_id {
-            // This node has taken over another member's address. Its vote must not count twice.
+            // This node sent the request to another member, whose address it has since taken over. Reject the request,
+            // so that this node's vote does not count twice.
             return Err(unavailable("a message for another node was delivered to its sender"));
         }
         if is_raft_rpc && self.peer.is_blank() {

@@ -179,7 +179,8 @@ impl Peer {
         }
     }
 
-    /// Runs `action` only after confirming leadership, because other nodes may have an outdated member list.
+    /// Runs `action` only after confirming that this node is the leader, because any other node may have an outdated
+    /// member list.
     async fn run_if_leader(&self, action: impl Future<Output = Result<LeaderReply>>) -> Result<LeaderReply> {
         match self.read_index().await? {
             LeaderReply::Index(_) => action.await,

@@ -48,7 +48,7 @@ struct Shared {
     register: watch::Sender<Option<Register>>,
     arrivals: ArrivalTimes,
     stored: StoredIndex,
-    /// The time at which the last register change was appended to the log.
+    /// The time at which the last change of the coordinator's register was appended to the log.
     register_arrived_at: Mutex<Instant>,
 }
 
@@ -126,8 +126,9 @@ impl Replica {
         Timestamp(*self.0.index.borrow())
     }
 
-    /// Returns the time since the last register change reached this node, whether or not it was committed then. If the
-    /// caller read the register first, the result may belong to a later change, and so be smaller.
+    /// Returns the time since the last change of the coordinator's register reached this node, whether or not it was
+    /// committed then. If the caller read the register first, the result may belong to a later change, and so be
+    /// smaller.
     pub(super) fn register_age(&self) -> Duration {
         self.0.register_arrived_at.lock().elapsed()
     }
@@ -208,7 +209,8 @@ impl Replica {
     /// Replaces the state with a snapshot, and returns the changes for the store.
     fn replace(&self, position: Position, state: State) -> Changes {
         let mut applied = self.0.applied.write();
-        // The snapshot's last register change may be arbitrarily recent.
+        // The arrival time of the snapshot's last register change is unknown and may be arbitrarily recent, so use the
+        // current time.
         *self.0.register_arrived_at.lock() = Instant::now();
         let old = std::mem::replace(&mut applied.state, state);
         applied.position = position.clone();

@@ -1,5 +1,7 @@
 //! The replicated cluster state, as a function of the commands in the log.
 //!
+//! The state includes the *register*, which names the current coordinator and its epoch.
+//!
 //! # Commits
 //!
 //! Responses can be lost, so a commit is resubmitted under the same [`CommitId`] until its outcome is known. The state

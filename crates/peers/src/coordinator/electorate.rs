@@ -4,8 +4,8 @@
 //! that does not respond in time is excluded from this nomination. A refused connection is also reported to the failure
 //! detector.
 //!
-//! Under write load, the logs are never all equal. A node that is behind therefore gets time to reach the latest
-//! position of the first poll. Later writes do not make a node "out of date".
+//! Under write load, the logs are never all equal. A node that is behind is therefore polled again, and gets time to
+//! reach the latest position that the first poll found. A node that lacks only later writes remains eligible.
 //!
 //! Invariant: a nomination takes at most three times [`Options::poll_timeout`], even if nodes do not respond.
 

@@ -1,9 +1,9 @@
 //! Elects the cluster coordinator by driving [`atoll_protocol::election`].
 //!
-//! The register is stored in the replicated state machine ([`Registry`]). This module passes its changes to the
-//! election state machine and submits that machine's proposals. When there is no coordinator, the nodes are polled for
-//! liveness and a policy nominates one (`electorate.rs`). A coordinator periodically checks whether the policy prefers
-//! another node, and if so hands over gracefully.
+//! The *register*, which names the coordinator and its epoch, is stored in the replicated state machine ([`Registry`]).
+//! This module passes its changes to the election state machine and submits that machine's proposals. When there is no
+//! coordinator, the nodes are polled for liveness and a policy nominates one (`electorate.rs`). A coordinator
+//! periodically checks whether the policy prefers another node, and if so hands over gracefully.
 //!
 //! After a coordinator fails, a new one starts once the lease has expired, a nomination is made and the register is
 //! updated.
@@ -86,8 +86,8 @@ impl Options {
 /// A node's role in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// This node is the coordinator. Its actions carry the epoch, which every resource that it reads or changes must
-    /// admit first.
+    /// This node is the coordinator. Its actions carry the epoch. Before it reads or changes a resource, that resource
+    /// must record the epoch and reject older ones.
     Coordinator {
         /// The coordinator's epoch.
         epoch: u64,

@@ -29,7 +29,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Interval at which the mark advances. A rollback by less than this may go undetected.
+/// Interval at which the mark advances. Restoring a store to a state that is less than this much older may go
+/// undetected.
 pub const MARK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time for which a node without peers waits to be contacted by a cluster that has it as a member.
@@ -126,8 +127,8 @@ impl HighWaterMarks {
         self.state.lock().record.table.is_stale()
     }
 
-    /// Returns the voters that prevent a verdict: those whose stores are stale or empty, and those that have not
-    /// responded.
+    /// Returns the voters that prevent a verdict on whether this node's store is current: those whose stores are stale
+    /// or empty, and those that have not responded.
     pub fn missing_voters(&self) -> (Vec<NodeId>, Vec<NodeId>) {
         self.state.lock().missing_voters()
     }
@@ -187,11 +188,9 @@ impl HighWaterMarks {
         Ok(())
     }
 
-    /// Discards the state in a stale store that other nodes rely on: the Raft state and the timestamp server's limit.
-    /// Rows are retained. `cluster` is the cluster to rejoin, or `None` for the store's own.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be written.
+    /// Discards the state in a stale store that other nodes rely on: the Raft state and the timestamp server's limit
+    /// (the stored upper bound of its clock). Rows are retained. `cluster` is the cluster to rejoin, or `None` for the
+    /// store's own.
     pub async fn begin_rejoining(&self, cluster: Option<FormerCluster>) -> Result<()> {
         let former = cluster.or_else(|| self.state.lock().former_cluster());
         let former = former.ok_or_else(|| Error::internal("a node without a cluster cannot rejoin one"))?;
@@ -346,8 +345,8 @@ impl HighWaterMarks {
             let seeds: Vec<_> = seeds.map(|seed| (None, seed.clone())).collect();
             let last_contact = |(peer, _): &(NodeId, String)| state.compared_at.get(peer).copied();
             peers.sort_by_key(last_contact);
-            // Call one more peer than is due, so that a founder with an empty store is contacted by its cluster
-            // promptly.
+            // Call one more peer than is due. A node that restarts with an empty store and is about to create a new
+            // cluster is then contacted promptly by its old cluster.
             peers.truncate(peers.partition_point(|peer| last_contact(peer) <= Some(since)) + 1);
             peers.into_iter().map(|(peer, address)| (Some(peer), address)).chain(seeds).collect()
         });

@@ -1,5 +1,8 @@
 //! A node's high-water mark state: its stored record, and the reports received from peers since it started.
 //!
+//! A high-water mark records how far a node's store has advanced. Comparing marks with peers yields a *verdict*:
+//! whether this node's store is current, or stale because it was erased or restored from a backup.
+//!
 //! Invariant: reports from other clusters never change the mark table.
 
 use super::errors;
@@ -180,8 +183,8 @@ impl State {
         }
     }
 
-    /// Counts a peer whose release has no marks as a witness. It has no evidence against this store, and must not block
-    /// an upgrade.
+    /// Counts a peer that runs a release without high-water marks as a witness. Such a peer cannot show that this store
+    /// is stale, and must not block an upgrade.
     pub(super) fn receive_unsupported(&mut self, peer: NodeId) {
         self.witnesses.insert(peer);
         self.compared_at.insert(peer, Instant::now());

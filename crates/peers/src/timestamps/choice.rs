@@ -4,7 +4,8 @@
 //! The first choice is made as soon as there are [`MIN_FAULT_TOLERANT_SERVERS`] voters, or earlier if a client requests
 //! a timestamp. It is replaced by the next *generation* when one of its servers has lost its store or left the cluster,
 //! or when the cluster has grown to that many voters. The coordinator first *seals* a majority of the old servers: each
-//! durably stops replying and reports its limit. The new generation starts above those limits.
+//! durably stops replying and reports its *limit*, the stored upper bound of its clock. The new generation starts above
+//! those limits, at its *floor*.
 //!
 //! Invariant: timestamps stay unique and ordered across generations. Every completed client session of the old
 //! generation received replies at or above its result from a majority of servers. That majority includes a sealed
@@ -24,8 +25,8 @@ use std::collections::BTreeMap;
 /// The smallest number of servers that tolerates one failure.
 pub(super) const MIN_FAULT_TOLERANT_SERVERS: usize = 3;
 
-/// The gap before a new generation if a majority of the old servers is lost, so that their clocks are unknown. Three
-/// servers would need three years at a million timestamps per second to count this far.
+/// The number of timestamps that a new generation skips if a majority of the old servers is lost, so that their clocks
+/// are unknown. Three servers would need three years at a million timestamps per second to count this far.
 const LOST_GENERATION_GAP: u64 = 1 << 48;
 
 /// The metadata key of the first generation's [`ServerSet`].

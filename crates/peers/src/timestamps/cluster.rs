@@ -1,5 +1,6 @@
 //! The timestamp service on one node of a cluster. It follows the choice of servers (`choice.rs`), and acts as a client
-//! and possibly a server in the current generation.
+//! and possibly a server in the current *generation*, which is an instance of the timestamp protocol with a fixed set
+//! of servers.
 //!
 //! Invariant: a node serves a generation only with the store that it had when that generation was chosen.
 
@@ -195,8 +196,8 @@ impl ClusterTimestamps {
         };
         let (generation, is_outdated) = (choice.generation.number, is_coordinator && choice.is_outdated(consensus));
         let current = self.adopt(choice)?;
-        // A sealed server also requests a new choice, in case the coordinator that sealed it failed before storing the
-        // next one.
+        // A sealed (permanently stopped) server also requests a new choice, in case the coordinator that sealed it
+        // failed before storing the next one.
         if is_outdated || (current.generation().number == generation && current.has_stopped_serving()) {
             match self.coordinator() {
                 Some(node) => self.call(node, &TimestampRequest::Replace { generation }, CHOICE_TIMEOUT).await?,

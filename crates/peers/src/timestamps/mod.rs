@@ -3,10 +3,10 @@
 //!
 //! # Choice of servers
 //!
-//! The protocol requires a fixed list of servers ([`ServerList`]). Each server stores the list together with its *limit*, a
-//! durable upper bound on its clock. Each request includes the list, so a node with the wrong list gets no timestamps
-//! instead of wrong ones. To change the list, the coordinator ends one generation of the protocol and starts the next
-//! (`choice.rs`).
+//! The protocol requires a fixed list of servers ([`ServerList`]). Each server stores the list together with its
+//! *limit*, a durable upper bound on its clock. Each request includes the list, so a node with the wrong list gets no
+//! timestamps instead of wrong ones. To change the list, the coordinator ends the running instance of the protocol,
+//! called a *generation*, and starts the next one (`choice.rs`).
 //!
 //! Invariant: a server replies with a clock value only after it has durably stored a limit above that value.
 
@@ -152,7 +152,7 @@ impl Timestamps {
         self.router.generation
     }
 
-    /// Returns true if this node is one of the servers, but is sealed or has lost its store.
+    /// Returns true if this node is one of the servers, but is sealed (permanently stopped) or has lost its store.
     fn has_stopped_serving(&self) -> bool {
         let ServerRouter { server_list, members, server, .. } = &*self.router;
         server_list.server_id(members.me().node).is_some() && server.as_ref().is_none_or(|server| server.is_sealed())

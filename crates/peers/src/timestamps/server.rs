@@ -1,5 +1,5 @@
-//! The driver of a timestamp server: persists its limit in the node's store and tracks the requests that wait for that
-//! write.
+//! The driver of a timestamp server: persists its *limit*, an upper bound on the clock values that it has issued, in
+//! the node's store, and tracks the requests that wait for that write.
 //!
 //! Invariant: only one task writes the limit at a time, so a lower limit never replaces a higher one.
 
@@ -57,7 +57,7 @@ fn limit_record(generation: Generation) -> String {
     }
 }
 
-/// Returns the name of the record that marks a server as sealed.
+/// Returns the name of the record that marks a server as sealed (permanently stopped).
 fn seal_record(generation: Generation) -> String {
     format!("{}/sealed", limit_record(generation))
 }

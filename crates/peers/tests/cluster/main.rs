@@ -1,5 +1,5 @@
-//! Integration tests for the drivers. The nodes run in one process, each with its own runtime, on a network that can be
-//! partitioned, and share a register.
+//! Integration tests for the protocol drivers. The nodes run in one process, each with its own runtime, on a network
+//! that can be partitioned. They share a fake of the replicated register that names the coordinator.
 //!
 //! The tests use real time with short timeouts. They assert only that expected states are eventually reached, not how
 //! quickly. Safety properties are checked continuously.

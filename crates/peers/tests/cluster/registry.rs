@@ -1,4 +1,5 @@
-//! A fake replicated register without consensus: one shared log of proposals, which each node applies after a delay.
+//! A fake of the replicated register that names the coordinator. Instead of consensus, it uses one shared log of
+//! proposals, which each node applies after a delay.
 
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, NodeId, Result};

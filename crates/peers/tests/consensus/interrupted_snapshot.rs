@@ -150,7 +150,7 @@ async fn recovers_from_power_failure_during_snapshot_install() -> TestResult {
     // catalog, so storing it takes some time.
     stop(&network, 3, three).await?;
     let (mut full_journal, mut crash_offsets, mut attempts) = (vec![], vec![], 0);
-    // Catching up from the log takes one commit. Installing a snapshot takes more.
+    // Catching up from the log adds one commit to the node's journal. Installing a snapshot adds more.
     while crash_offsets.len() < 3 {
         attempts += 1;
         assert!(attempts < 20, "no snapshot was installed");

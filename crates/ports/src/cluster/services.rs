@@ -166,7 +166,8 @@ pub trait ClusterViews: Send + Sync {
     /// group's problem.
     async fn groups(&self) -> Vec<GroupInfo>;
 
-    /// Returns the replicas and stand-ins of leaderless tables, by fragment.
+    /// Returns the replicas of leaderless tables, by fragment. Includes stand-ins, which store writes for a replica
+    /// that is down.
     async fn leaderless_replicas(&self) -> Vec<LeaderlessReplicaInfo>;
 
     /// Returns the writes to a leaderless table that conflict resolution has discarded.

@@ -61,8 +61,8 @@ pub trait Transaction: Send + Sync {
     /// Declares that the next statement is the transaction's only one, and that it neither writes nor locks.
     fn set_single_read(&self);
 
-    /// Attaches the transaction to a session's clock, and sets the request ID for subsequent writes to leaderless
-    /// tables.
+    /// Attaches the transaction to a session's clock, which tracks the leaderless writes that the session has observed.
+    /// Also sets the request ID for subsequent writes to leaderless tables.
     fn attach_session(&self, session: &Arc<SessionClock>, request: Option<&str>);
 
     /// Applies DDL within the transaction and builds any new indexes. Acquires the cluster's DDL lock and exclusive

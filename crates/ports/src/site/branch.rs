@@ -349,7 +349,8 @@ pub trait Branch: Send + Sync {
     ///
     /// # Errors
     /// As `commit`. Nothing is prepared after an error, except possibly after `SiteUnavailable`. `NotSupported` if the
-    /// participant does not support two-phase commit; its own `commit`, made last, can then serve as the decision.
+    /// participant does not support two-phase commit. The caller can then prepare all other participants and commit
+    /// this one last, so that its commit decides the transaction.
     async fn prepare(&self, name: &PreparedName) -> Result<()>;
 
     /// Rolls back the branch and releases its locks.

@@ -47,8 +47,8 @@ use std::time::Duration;
 /// Timeouts and other settings of a commit.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Timeout for the votes, for each single request, and for the client's response, measured from the start of the
-    /// commit.
+    /// The timeout for collecting the votes and for responding to the client, both measured from the start of the
+    /// commit. It also applies to each single request.
     pub timeout: Duration,
     /// Backoff between retries.
     pub retry: Backoff,
@@ -66,7 +66,7 @@ impl Default for Options {
 /// ignored.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A validated read-only branch ended successfully.
+    /// A read-only branch whose engine validates reads ended successfully.
     Ended(ParticipantId),
     /// The branch is prepared: it is durable and guaranteed to be able to commit.
     Prepared(ParticipantId),
@@ -121,8 +121,8 @@ pub enum Effect {
     /// Check whether the decision is recorded. Responses: `LogQueried`, or `LogLost` if the check fails.
     ///
     /// The result must be final: after a negative result, a write that is still in flight must never succeed. The
-    /// node's own log orders the query after the write. A ledger is queried by writing an abort record under the same
-    /// key, which waits for the write in flight or makes it fail.
+    /// node's own log orders the query after the write. A ledger (a table of decisions at a participant) is queried by
+    /// writing an abort record under the same key, which waits for the write in flight or makes it fail.
     QueryLog(Decision),
     /// Commit the prepared branch. Responses: `Committed`, `Missing` or `Lost`.
     Commit(ParticipantId),
@@ -140,7 +140,7 @@ pub enum Effect {
     Sweep(ParticipantId),
     /// Delete the decision record. The deletion need not be durable.
     DeleteDecision(Decision),
-    /// Remove the transaction from the active set. This is the last effect.
+    /// Remove the transaction from the driver's set of active transactions. This is the last effect.
     Done,
 }
 
@@ -195,10 +195,11 @@ enum Branch {
 }
 
 impl Commit {
-    /// Starts the commit. The transaction must be in the active set from before this call until [`Effect::Done`].
+    /// Starts the commit. The transaction must be in the driver's set of active transactions from before this call
+    /// until [`Effect::Done`].
     ///
     /// # Errors
-    /// Fails if several participants wrote and one that cannot prepare cannot be the last agent either. No effects are
+    /// Fails if several participants wrote, and one of them can neither prepare nor be the last agent. No effects are
     /// produced, and the caller must roll back.
     pub fn begin(
         now: Time,

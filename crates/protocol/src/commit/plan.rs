@@ -68,7 +68,7 @@ impl Plan {
         let unpreparable: Vec<&Participant> = writers().filter(|p| !p.can_prepare).collect();
         match unpreparable.as_slice() {
             [] => Ok(match writers().find(|p| p.decision_storage == DecisionStorage::Log) {
-                // This saves the participant's prepare and a separate write for the decision.
+                // Making this participant the last agent saves its prepare and a separate write for the decision.
                 Some(log_owner) => Plan::LastAgent(log_owner.id, DecisionStorage::Log),
                 None if writers().next().is_none() => Plan::ReadOnly,
                 None => Plan::TwoPhase,

@@ -52,8 +52,8 @@ pub struct Register {
     /// The number of renewals in this epoch.
     pub renewal: u64,
     /// The incarnation that proposed this value. A node may receive a handover while it is proposing itself, and must
-    /// distinguish the two values. Only its own proposal has a known start time that precedes its application on other
-    /// nodes.
+    /// distinguish the two values. It can measure a lease only from its own proposal, because only then does it know a
+    /// time before any other node applied the value.
     pub proposed_by: Incarnation,
 }
 
@@ -171,7 +171,7 @@ pub enum Input {
         request_id: u64,
         /// The nominated node, if any.
         nominee: Option<NodeId>,
-        /// The delay after which this node should propose itself, if it should.
+        /// The delay after which this node should propose itself as the holder, or `None` if it should not.
         candidacy_delay: Option<Duration>,
     },
     /// Starts a graceful handover to the given successor. Ignored if this node is not the holder.

@@ -1,16 +1,19 @@
-//! Three nomination policies, as pure functions of the candidates' state.
+//! Three policies that nominate a node as the holder of an exclusive role. Each is a pure function of the candidates'
+//! state.
 //!
-//! | policy | nominates the eligible node with | the current holder |
-//! |---|---|---|
-//! | `raft` | the shortest random timeout (Ongaro, Ousterhout, *In Search of an Understandable Consensus Algorithm*, 2014, section 5.2) | keeps the role |
-//! | `bully` | the highest ID (Garcia-Molina, *Elections in a Distributed Computing System*, 1982) | yields to a higher ID |
-//! | `seer` | the lowest predicted mean commit delay (based on *SEER: Performance-Aware Leader Election in Single-Leader Consensus*, arXiv 2104.01355) | keeps the role unless another node is better by a margin |
+//! - `raft` nominates the eligible node with the shortest random timeout (Ongaro, Ousterhout, *In Search of an
+//!   Understandable Consensus Algorithm*, 2014, section 5.2). The current holder keeps the role.
+//! - `bully` nominates the eligible node with the highest ID (Garcia-Molina, *Elections in a Distributed Computing
+//!   System*, 1982). The current holder yields to a higher ID.
+//! - `seer` nominates the eligible node with the lowest predicted mean commit delay (based on *SEER: Performance-Aware
+//!   Leader Election in Single-Leader Consensus*, arXiv 2104.01355). The current holder keeps the role unless another
+//!   node is better by a margin.
 //!
 //! For a quorum of q, the predicted delay is the later of two times: when the (q−1)-th fastest other node has received,
 //! applied and acknowledged an entry, and when the candidate has applied it. The apply time grows with load as in a
 //! queue: apply / (1 − load). The expected cost of crashes is added. The crash rate is crashes / (uptime + 1 h) and
-//! each crash blocks commits for [`CRASH_OUTAGE`], so a commit at a random time waits rate · outage² / 2 on average. The
-//! model uses means only, so it ranks candidates but does not forecast latency.
+//! each crash blocks commits for [`CRASH_OUTAGE`], so a commit at a random time waits rate · outage² / 2 on average.
+//! The model uses means only, so it ranks candidates but does not forecast latency.
 //!
 //! Invariant: the nominee is alive and has the latest log position among the live nodes. No node is nominated unless a
 //! quorum is alive.
@@ -300,8 +303,8 @@ impl NominationRequest<'_> {
     }
 }
 
-/// Returns the apply time adjusted for load. The inputs are self-reported and unbounded, so the arithmetic must not
-/// panic.
+/// Returns the apply time adjusted for load. Nodes report these values themselves and may send any value, so the
+/// arithmetic must not panic.
 fn apply_time_under_load(candidate: &Candidate) -> Duration {
     candidate.apply_time.saturating_mul(1000) / u32::from(1000 - candidate.load.min(MAX_LOAD))
 }

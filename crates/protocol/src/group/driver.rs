@@ -1,4 +1,4 @@
-//! The driver of a replica group's log for one epoch.
+//! The driver of a replica group's log for one epoch. It orders the batches and replicates them to the group's members.
 //!
 //! For each member, the caller gets the [next request](Driver::next_request), executes it and [reports the
 //! response](Driver::handle_response). Each member has at most one request in flight. The driver does not hold batch
@@ -9,7 +9,8 @@
 //! - Only batches of the current epoch are committed by counting acknowledgements, and only voters count.
 //! - A member never trims batches that it still needs. It also retains the batches that lagging members need, until
 //!   those batches expire.
-//! - A failed request is always followed by a seal.
+//! - A failed request is always followed by a *seal*, in which the member promises to reject older epochs and reports
+//!   the state of its log.
 //! - A voter is rebuilt only if the next driver can start without it, or if this driver cannot commit otherwise.
 
 use super::{Epoch, History, Index, MemberLog, MemberRole, QuorumConfig};
@@ -44,8 +45,8 @@ pub enum Request {
     Trim(Index),
     /// Become a voter.
     Admit,
-    /// Become blank, copy the rows of a donor member as of one of its checkpoints, start an empty log at that
-    /// checkpoint, store the history, and become a learner.
+    /// Become blank (without a complete copy of the rows), copy the rows of a donor member as of one of its
+    /// checkpoints, start an empty log at that checkpoint, store the history, and become a learner.
     ///
     /// The member retains its promise and stays unchanged until a donor is found. The donor must [follow the
     /// log](Progress::follows), must not have diverged, and must have promised this epoch when its rows are read. Among
@@ -63,8 +64,8 @@ pub enum MemberResponse {
     Appended(Index),
     /// The request succeeded.
     Done,
-    /// The outcome of the request is unknown. Reported for a `Seal` that the driver did not request, it marks an idle
-    /// member as unreachable.
+    /// The outcome of the request is unknown. To mark an idle member as unreachable, the caller reports this response
+    /// for a `Seal` that the driver did not request.
     Failed,
     /// The member has promised a later epoch.
     Fenced,
@@ -436,7 +437,8 @@ impl Driver {
     }
 
     /// Returns true if the member should be rebuilt now. A voter that is being rebuilt counts as failed until it is
-    /// admitted again. With more than t such voters, no driver could ever start again.
+    /// admitted again. If there were more such voters than the group tolerates failures, no driver could ever start
+    /// again.
     fn should_rebuild(&self, member: SiteId) -> bool {
         let Some(progress) = self.members.get(&member) else { return false };
         let needs_unavailable_batches = self.needs_unavailable_batches(progress);
@@ -490,7 +492,8 @@ impl Driver {
         Some(AdoptedLog { history, adopted_from, first_in_epoch: log.last + 1, last: log.last, committed: 0 })
     }
 
-    /// Returns the configurations whose quorums a commit needs. The next driver will find one of them stored.
+    /// Returns the configurations whose quorums a commit needs. One of them is the stored configuration, with which the
+    /// next driver will start.
     fn active_configs(&self) -> impl Iterator<Item = &QuorumConfig> {
         let joint = self.change.iter().filter(|change| change.joint_from.is_some());
         joint.map(|change| &change.next).chain([&self.config])

@@ -17,7 +17,7 @@ pub enum MemberRole {
     Voter,
 }
 
-/// The state of a member's log at the time of a seal.
+/// The state of a member's log, as reported in response to a seal (the promise to reject older epochs).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MemberLog {
     /// The member's role.

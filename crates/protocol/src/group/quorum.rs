@@ -1,4 +1,7 @@
-//! The membership and quorum sizes of a replica group.
+//! The membership and quorum sizes of a replica group with n members that tolerates t failures.
+//!
+//! Any t + 1 members form a *commit quorum*, which commits a batch. Any n − t members form a *seal quorum*, which lets
+//! a new driver (the writer of the group's log) start.
 //!
 //! Cabinet (Zhang et al., arXiv 2503.08914) weights the members so that the t + 1 heaviest form a quorum and no t do,
 //! and shifts weight to the fastest responders. Accepting any t + 1 members commits at least as early as any such

@@ -1,7 +1,8 @@
 //! Tracks which sites a write is sent to and whether it has reached its quorum.
 //!
-//! Invariant: each site counts once. A stand-in (the target of a hinted handoff) counts only in place of a failed
-//! replica.
+//! A *stand-in* is a site that stores the write on behalf of a failed replica (hinted handoff).
+//!
+//! Invariant: each site counts once. A stand-in counts only in place of a failed replica.
 
 use atoll_model::SiteId;
 

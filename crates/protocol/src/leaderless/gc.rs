@@ -1,12 +1,12 @@
-//! Determines what a replica may garbage-collect.
+//! Determines what a replica of a leaderless table may garbage-collect.
 //!
 //! A log entry is needed until all replicas have it. A replica that is unavailable for too long receives a full
 //! transfer instead. A tombstone is needed until its deletion is *causally stable* (Baquero, Almeida, Shoker, 2014):
 //! every replica has the deletion, and this replica has everything that the others wrote before they received it.
 //! Elapsed time alone never allows purging a tombstone.
 //!
-//! Invariant: a tombstone is purgeable only if it has not changed since a checkpoint, and both conditions were observed
-//! for that checkpoint, in that order.
+//! Invariant: a tombstone is purgeable only if it has not changed since a checkpoint of this replica's state, and both
+//! conditions of causal stability were observed for that checkpoint, in the order given above.
 
 use super::{AllocationStatus, PeerReplica};
 use atoll_model::SiteId;
@@ -61,7 +61,9 @@ impl GcTracker {
             .iter()
             .map(|(origin, end)| (origin, if is_member(origin) { end } else { local.clock.get(origin) }));
         let local_clock: Clock = local_clock.collect();
-        // The end of a transfer may deliver tombstones that the horizon has covered since the transfer started.
+        // The horizon (the upper bound on this replica's changes) advances when a transfer starts, but tombstones may
+        // arrive until the transfer ends. A completed transfer therefore requires a new checkpoint even if the clock is
+        // unchanged.
         if self.candidate.is_none()
             && self
                 .stable

@@ -1,4 +1,4 @@
-//! Chooses a replica's next synchronization action from the last reported states of its peers.
+//! Chooses the next synchronization action of a leaderless table's replica from the last reported states of its peers.
 //!
 //! Invariant: a replica pulls from one peer at a time and requests all missing changes, whatever their origin. No
 //! change is therefore received twice, and any replica can relay the changes of a failed one.
@@ -13,7 +13,7 @@ pub enum AllocationStatus {
     Serving,
     /// The site's replica is being backfilled.
     Joining,
-    /// The site has no replica, but may act as a stand-in.
+    /// The site has no replica, but may act as a stand-in, which stores the changes for a replica that is down.
     Unallocated,
 }
 
@@ -37,7 +37,7 @@ pub enum SyncAction {
     Pull(SiteId, TransferRequest),
     /// Mark this replica invalid, because a peer has commits of this site that this replica has lost.
     MarkInvalid,
-    /// Discard this stand-in, which is no longer needed.
+    /// Discard this site's data for the fragment, such as that of a stand-in, because it is no longer needed.
     Discard,
 }
 
@@ -87,8 +87,8 @@ pub fn next_sync_action(
         if status == AllocationStatus::Serving && peers.iter().any(is_unreachable) {
             return None;
         }
-        // Rebuild from the replica with the most of this site's earlier writes. Otherwise the missing writes would
-        // trigger another rebuild.
+        // Rebuild from the replica that has the most of this site's earlier writes. If another peer had more of them,
+        // this replica would be marked invalid and rebuilt again.
         let sources = pull_sources().filter_map(|peer| Some((peer.complete_state()?.clock.get(site), peer.site)));
         return sources.max().map(|(_, source)| SyncAction::Pull(source, TransferRequest::Everything));
     }
@@ -100,7 +100,8 @@ pub fn next_sync_action(
         let is_usable_stand_in =
             |remote: &&ReplicaProgress| remote.role == ReplicaRole::StandIn && local.clock.covers(&remote.logged_since);
         let remote = peer.complete_state().or(peer.state.as_ref().filter(is_usable_stand_in))?;
-        // A transfer from this peer would be rejected as out of date.
+        // This replica may have purged tombstones up to `floor`, so it would reject a transfer from a peer whose clock
+        // is behind that position.
         if !remote.clock.covers(&local.floor) {
             return None;
         }

@@ -1,4 +1,5 @@
-//! Selects the records to piggyback on a message: at most [`MAX_UPDATES`], regardless of the number of nodes.
+//! Selects the node records to piggyback on a membership message: at most [`MAX_UPDATES`], regardless of the number of
+//! nodes.
 //!
 //! The receiver's own record comes first if it is not marked alive, so that the receiver can refute it. Recent changes
 //! come next. Each is sent in a number of messages that is logarithmic in the number of nodes (SWIM, section 4.1). The

@@ -1,4 +1,5 @@
-//! Membership messages and the ordering of claims.
+//! Membership messages and the ordering of *claims*: versioned statements that a node is alive, suspect, down or has
+//! left.
 //!
 //! Invariant: [`Claim`]s are totally ordered, and a node only ever replaces a claim with a greater one. The order and
 //! duplication of messages therefore do not matter: nodes that have received the same claims have the same state.
@@ -45,7 +46,8 @@ pub struct Claim {
     pub incarnation: u32,
     /// True if this incarnation has left permanently.
     pub left: bool,
-    /// The number of claims that this incarnation has refuted. Only the node itself increments it.
+    /// The number of times that this incarnation has refuted a claim that it is suspect or down. Only the node itself
+    /// increments it.
     pub refutation: u32,
     /// The liveness that some node observed.
     pub liveness: Liveness,

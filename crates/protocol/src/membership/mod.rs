@@ -87,7 +87,7 @@ pub enum Effect {
     Rejected(NodeId, Address, RejectReason),
     /// A peer rejected this node's message.
     RejectedBy(NodeId, Address, RejectReason),
-    /// This node woke up later than scheduled by the given duration.
+    /// This node was paused: its timer fired later than scheduled by the given duration.
     Paused(Duration),
     /// This incarnation is no longer a member: it left, was removed or was superseded by a later one. This is the last
     /// effect.
@@ -438,7 +438,7 @@ impl Membership {
         }
     }
 
-    // Claims.
+    // Claims: the versioned statements about each node's state.
 
     fn merge_record(&mut self, now: Time, record: Record, out: &mut Vec<Effect>) {
         let (node, claim) = (record.node, record.claim);

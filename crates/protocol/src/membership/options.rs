@@ -58,7 +58,8 @@ impl Options {
         Ok(Options { interval, timeout, deviations: deviations(DEFAULT_PHI_THRESHOLD), indirect_probes: 3, versions })
     }
 
-    /// Sets the φ threshold, which defaults to 8. With a lower threshold, nodes are probed and suspected sooner.
+    /// Sets the φ threshold of the phi-accrual failure detector, which defaults to 8. With a lower threshold, nodes are
+    /// probed and suspected sooner.
     #[must_use]
     pub fn with_threshold(self, phi: f64) -> Options {
         Options { deviations: deviations(phi), ..self }

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl Membership {
-    /// Returns the time at which the driver must send [`super::Input::Tick`]. A delay of more than a fifth of the
-    /// interval counts as a pause.
+    /// Returns the time at which the driver must send [`super::Input::Tick`]. If the tick is late by more than a fifth
+    /// of the heartbeat interval, this node considers itself to have been paused.
     pub fn wake_at(&self) -> Option<Time> {
         match &self.phase {
             Phase::Terminated => None,
@@ -119,7 +119,8 @@ impl Membership {
         self.next_round = self.next_round.min(now.max(self.last_round + self.options.probe_timeout()));
     }
 
-    /// Adopts a claim that results from this node's own observation, and spreads it quickly.
+    /// Adopts a claim (a versioned statement of a peer's state) that results from this node's own observation, and
+    /// spreads it quickly.
     fn adopt_local_claim(&mut self, now: Time, node: NodeId, claim: Claim, out: &mut Vec<Effect>) {
         self.adopt_claim(now, node, claim, out);
         self.expedite_round(now);

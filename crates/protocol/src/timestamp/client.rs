@@ -158,7 +158,8 @@ impl Client {
         self.advance(now, out);
     }
 
-    /// Completes the sessions that can complete. For the others, advances the servers that are behind the candidate.
+    /// Completes the sessions that can complete. For each other session, sends catch-up requests to the servers whose
+    /// clocks are behind its candidate (the highest value that it proposes to assign).
     fn advance(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Client { servers, options, cache, waiter_count, .. } = self;
         self.sessions.retain_mut(|session| {
@@ -221,8 +222,8 @@ impl Client {
     }
 }
 
-/// Returns true if a quorum of servers is known to be at or above the candidate, so that no later session can get a
-/// lower value.
+/// Returns true if a quorum of servers is known to be at or above a session's candidate value, so that no later session
+/// can get a lower value.
 fn is_covered(candidate: Candidate, cache: &[u64], quorum: usize) -> bool {
     cache.iter().filter(|cached| **cached >= candidate.clock).count() >= quorum
 }

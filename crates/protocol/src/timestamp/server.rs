@@ -22,7 +22,8 @@ pub struct Options {
     /// Backoff after a failed write.
     pub retry: Backoff,
     /// Maximum number of replies that wait for the disk. Further requests are dropped, and the client resends them. 0
-    /// is treated as 1, because a catch-up request could otherwise never advance the limit.
+    /// is treated as 1. Otherwise a request that moves the clock past the durable limit would always be dropped, and
+    /// could never advance the limit.
     pub max_waiting: usize,
 }
 

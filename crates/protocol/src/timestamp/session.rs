@@ -1,4 +1,7 @@
-//! One client session: its requests in flight, the smallest reply from each server, and the resulting candidate.
+//! One session of a timestamp client, which obtains a range of clock values for a batch of waiters.
+//!
+//! A session tracks its requests in flight and the smallest reply from each server. With a quorum of M servers, the
+//! M-th smallest of these replies is its *candidate*.
 //!
 //! Invariant: only replies to this session's own requests count, and at most one request per server is in flight.
 
@@ -33,7 +36,8 @@ struct ServerState {
     attempt: Option<Attempt>,
 }
 
-/// The value that the session intends to use, which is the last of its range.
+/// The highest clock value of the range that the session proposes to assign to its waiters, and the server that issued
+/// it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Candidate {
     pub(super) clock: u64,
@@ -66,7 +70,8 @@ impl Session {
 
     /// Records a server's reply.
     pub(super) fn record_reply(&mut self, server: ServerId, clock: u64) {
-        // A clock below `count` cannot have issued that many values.
+        // A server that has just reserved `count` values has a clock of at least `count`, so a smaller reply is
+        // invalid.
         let plausible = clock >= u64::from(self.count.get());
         if let Some(state) = self.server_states.get_mut(usize::from(server.0)).filter(|_| plausible) {
             state.smallest_reply = Some(state.smallest_reply.map_or(clock, |smallest| smallest.min(clock)));

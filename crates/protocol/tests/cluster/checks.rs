@@ -42,7 +42,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that a node's claims only increase, and that an incarnation that has left never returns.
+    /// Checks that a node's claims (its versioned statements of each node's state) only increase, and that an
+    /// incarnation that has left never returns.
     pub(super) fn check_claims(&mut self, node_index: usize) {
         let Some(machine) = &self.nodes[node_index].machine else { return };
         let claims: Vec<_> = (0..self.nodes.len()).filter_map(|n| Some((id(n), machine.claim(id(n))?))).collect();

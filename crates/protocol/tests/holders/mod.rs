@@ -1,5 +1,5 @@
-//! A simulation of nodes that compete for the coordinator role, their replicated register, and the resources that a
-//! holder changes.
+//! A simulation of nodes that compete for the coordinator role, the replicated register that names the role's holder,
+//! and the resources that a holder changes.
 //!
 //! Real time is in milliseconds. Each node's clock runs at its own rate and keeps running while the node is paused. The
 //! register is a single log. Proposals reach it late, twice or never, and it stalls at times to simulate the loss of a

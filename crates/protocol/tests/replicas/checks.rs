@@ -13,7 +13,8 @@ pub(crate) struct Oracle {
     /// For each driver that adopted a log, that log and the length that the driver reported as committed.
     logs: BTreeMap<Epoch, (Vec<Epoch>, usize)>,
     pub(crate) committed: Vec<Epoch>,
-    /// For each member, the latest epoch that it was sealed with since it last lost its data.
+    /// For each member, the latest epoch that it has promised in response to a `Seal` request since it last lost its
+    /// data.
     pub(crate) promises: [Epoch; SITES],
 }
 
@@ -97,7 +98,7 @@ impl GroupSimulation {
             && !unfenced.any(|runtime| runtime.progress_matches(member, Progress::is_rebuilding))
     }
 
-    /// Returns true if the members that satisfy `predicate` form a seal quorum.
+    /// Returns true if the members that satisfy `predicate` form a seal quorum, which a new driver needs to start.
     pub(super) fn can_seal(config: &QuorumConfig, predicate: impl Fn(usize) -> bool) -> bool {
         config.members.iter().filter(|member| predicate(member.0 as usize)).count() >= config.seal_quorum()
     }

@@ -3,7 +3,7 @@
 //! A batch is identified by its index and epoch, so a log is a list of epochs. The list always starts at index 1, even
 //! after trimming. The entries up to the checkpoint represent the rows.
 //!
-//! Invariant: an abandoned request is executed before the next seal or never.
+//! Invariant: a request that its sender abandoned is executed before the next `Seal` request or never.
 
 use super::InjectedBug;
 use atoll_protocol::group::{Epoch, History, Index, MemberLog, MemberResponse, MemberRole, Request};

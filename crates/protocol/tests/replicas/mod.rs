@@ -115,7 +115,7 @@ pub(crate) struct GroupSimulation {
     stored_config: QuorumConfig,
     target_config: QuorumConfig,
     oracle: Oracle,
-    /// True if a driver had to rebuild so many voters that fewer than a seal quorum remained.
+    /// True if a driver had to rebuild so many voters that too few remained to start a new driver (a seal quorum).
     lost_seal_quorum: bool,
     counts: Counts,
 }

@@ -23,7 +23,7 @@ pub(crate) struct Runtime {
 pub(crate) struct Link {
     pub(crate) is_cut: bool,
     pub(crate) hop: Hop,
-    /// The member's log at the time of the last seal.
+    /// The member's log at the time of its last `Seal` request.
     sealed_log: Vec<Epoch>,
     /// A checkpoint that has not been reported to the driver yet.
     checkpoint: Option<Index>,
@@ -62,7 +62,7 @@ impl Runtime {
         let matched = |member| self.driver.progress(member).filter(|p| p.votes()).map_or(0, |p| p.matched);
         match bug {
             InjectedBug::OlderEpochsCounted => config.quorum_index(matched),
-            // The driver was configured with t + 1 instead of t.
+            // This bug configures the driver to tolerate one failure too many. Count commits with the true number.
             InjectedBug::SealTooSmall => {
                 let reached = QuorumConfig { failures: config.failures - 1, ..config.clone() }.quorum_index(matched);
                 self.first_batch.filter(|first_batch| reached >= *first_batch).map_or(0, |_| reached)
@@ -129,7 +129,7 @@ impl GroupSimulation {
         driver.history()?.epoch_of(index).filter(|expected| *expected == epoch)
     }
 
-    /// Returns the rows of the best donor, if there is one.
+    /// Returns the rows of the best member to copy from in a rebuild, if there is one.
     fn donor_rows(&self, driver_index: usize) -> Option<Vec<Epoch>> {
         let follows = |member: &usize| {
             self.runtimes[driver_index].progress_matches(*member, Progress::follows)

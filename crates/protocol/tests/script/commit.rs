@@ -2,7 +2,7 @@
 //!
 //! `begin 1 2:reads 3:validated 4:bare 5:log 6:ledger` lists the participants. One without a suffix wrote and can
 //! prepare. `bare` cannot prepare, `log` stores the coordinator's log, and `ledger` cannot prepare but has its own
-//! ledger.
+//! ledger (a table of commit decisions).
 
 use super::{error, parse_time_step, participant, transaction};
 use atoll_model::ParticipantId;

@@ -1,10 +1,10 @@
 //! The script adapter for the [`Driver`] of a group's log.
 //!
-//! - `begin 2 with 1,2,3 t 1` creates the driver of epoch 2 with the stored configuration. An optional `for 1,2,4 t 1`
-//!   gives the target configuration.
+//! - `begin 2 with 1,2,3 t 1` creates the driver of epoch 2 with the stored configuration: members 1, 2 and 3, and one
+//!   tolerated failure. An optional `for 1,2,4 t 1` gives the target configuration.
 //! - `1,2 done` makes members respond to their last request.
-//! - `1 voter 1 1 2` responds to a seal with the epoch of each batch. In `1 voter 1 1 | 2`, the first two batches are
-//!   trimmed.
+//! - `1 voter 1 1 2` makes member 1 respond to a `Seal` request as a voter, and lists the epoch of each batch in its
+//!   log. In `1 voter 1 1 | 2`, the first two batches are trimmed.
 //!
 //! Each member without a request in flight gets its next request immediately.
 

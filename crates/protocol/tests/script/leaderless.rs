@@ -1,13 +1,15 @@
 //! The script adapter for the decisions of the leaderless replica at site 1. A clock is written as `1:5,2:7`, or `-` if
 //! it is empty.
 //!
-//! - `own ROLE CLOCK [floor CLOCK] [horizon CLOCK] [log CLOCK]` sets the replica's state, and `place STATUS` its
-//!   allocation status in the catalog.
-//! - `heard SITE STATUS ROLE CLOCK …` sets both for a peer. A trailing `unfollowed` means that the topology does not
-//!   allow pulling from it.
+//! - `own ROLE CLOCK [floor CLOCK] [horizon CLOCK] [log CLOCK]` sets the replica's state. `floor` is the position up to
+//!   which tombstones may be purged, and `horizon` is the upper bound on the replica's changes. The log has all changes
+//!   after `log`.
+//! - `place STATUS` sets the replica's allocation status in the catalog.
+//! - `heard SITE STATUS ROLE CLOCK …` sets the status and state of a peer. A trailing `unfollowed` means that the
+//!   topology does not allow pulling from it.
 //! - `next` prints the next action, and `forget TIME` prints what may be garbage-collected.
-//! - `write QUORUM REPLICAS [STAND_INS]` starts a write. In `2,!3`, site 3 is down. `has SITE` and `fails SITE` are the
-//!   responses.
+//! - `write QUORUM REPLICAS [STAND_INS]` starts a write. A stand-in is a site that may store the write for a failed
+//!   replica. In `2,!3`, site 3 is down. `has SITE` and `fails SITE` are the responses.
 
 use super::parse;
 use atoll_model::SiteId;

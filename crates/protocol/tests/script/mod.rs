@@ -90,8 +90,8 @@ fn transaction(word: &str) -> Result<TransactionId, String> {
 
 const CLUSTER: ClusterId = ClusterId(0xa);
 
-/// Parses a decision such as `1-3.7:2,5` or `1-3.7:2,5@8`: the transaction, its prepared participants and an optional
-/// ledger.
+/// Parses a decision such as `1-3.7:2,5` or `1-3.7:2,5@8`: the transaction, its prepared participants and, optionally,
+/// the participant whose ledger (decision table) stores the decision.
 fn decision(word: &str) -> Result<Decision, String> {
     let (rest, ledger) = match word.split_once('@') {
         Some((rest, ledger)) => (rest, Some(participant(Some(ledger))?)),

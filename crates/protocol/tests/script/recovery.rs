@@ -1,8 +1,9 @@
 //! The script adapter for [`Recovery`].
 //!
-//! A transaction is written as `node-incarnation.sequence`. A branch adds `:participant`, and `@ledger` if a ledger
-//! stores the decision. Prepared transactions may also be given by their full names, as a site lists them.
-//! `begin 1-3 at 4 5 log 1-2.7:4,5` gives this node's incarnation, the participants and the decisions in the log.
+//! A transaction is written as `node-incarnation.sequence`. A branch adds `:participant`, and `@ledger` if the decision
+//! is stored in a participant's decision table (its ledger). Prepared transactions may also be given by their full
+//! names, as a site lists them. `begin 1-3 at 4 5 log 1-2.7:4,5` gives this node's incarnation, the participants and
+//! the decisions in the log.
 
 use super::{branch, decision, incarnation, parse, parse_time_step, participant, participants, transaction};
 use atoll_protocol::recovery::{Effect, Input, Options, Recovery};

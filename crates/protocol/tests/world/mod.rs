@@ -43,7 +43,7 @@ const TRANSACTIONS: usize = 8;
 const MAX_HEALING_STEPS: usize = 20_000;
 
 const PREPARING_PARTICIPANTS: [ParticipantId; 2] = [ParticipantId(2), ParticipantId(3)];
-/// The participant that cannot prepare and has a ledger.
+/// The participant that cannot prepare and has a ledger (a table of commit decisions).
 const LEDGER: ParticipantId = ParticipantId(4);
 
 #[derive(Debug)]

@@ -205,8 +205,8 @@ impl Node {
                     self.events.push_back(Event::Recovery(recovery::Input::Sweep(p)));
                     continue;
                 }
-                // This effect is only logged. In the simulation, a duplicated message can look like an external
-                // resolution.
+                // A real driver only logs this effect. In the simulation, a duplicated message can look like an
+                // external resolution, so the effect is ignored.
                 Effect::ResolvedExternally(_) => continue,
                 Effect::Done => {
                     let hangups = participant_ids

@@ -119,7 +119,7 @@ pub(crate) struct Site {
     pub(crate) committed: BTreeSet<TransactionId>,
     /// Branches with writes that were rolled back.
     pub(crate) rolled_back: BTreeSet<TransactionId>,
-    /// The decision records. `None` records that there will be no decision.
+    /// The decision records. `None` records that the transaction will never get a commit decision.
     pub(crate) records: BTreeMap<TransactionId, Option<Decision>>,
     /// All transactions whose decision was ever recorded.
     pub(crate) ever_recorded: BTreeSet<TransactionId>,

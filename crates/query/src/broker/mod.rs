@@ -1,5 +1,5 @@
-//! Topics stored at external brokers. INSERT produces events, and SELECT reads the retained ones. Consumers are in
-//! [`crate::jobs`].
+//! Topics (event streams) stored at external message brokers. INSERT produces events, and SELECT reads the retained
+//! ones. Consumers are in [`crate::jobs`].
 //!
 //! Invariant: a broker cannot take part in an atomic commit, so a transaction that sends events cannot change anything
 //! else.
@@ -57,7 +57,8 @@ impl ExternalServices {
             CatalogCommand::CreateSite { name, .. } | CatalogCommand::AlterSite { name, .. } => {
                 match catalog.service(name) {
                     Some(site) if site.engine == SiteEngine::Kafka => self.services()?.broker(site).map(drop),
-                    // Check the connection now, because queries do not report an unreachable cache.
+                    // Check the connection now, because queries that later find the cache unreachable do not report an
+                    // error.
                     Some(site) if site.engine == SiteEngine::Redis => self.services()?.cache(site)?.check().await,
                     // Only CREATE SITE checks the object store. ALTER SITE has to work while the store is down or its
                     // access keys are being replaced.

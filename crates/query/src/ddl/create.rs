@@ -34,7 +34,8 @@ pub fn columns_from_schema(schema: &Schema, names: &[String]) -> Result<Vec<NewC
         let ty = SqlType::of_field(field).ok_or_else(|| {
             Error::unsupported(format!("cannot store column \"{name}\" of type {} in a table", field.data_type()))
         })?;
-        // The scale of a computed numeric is incidental. Like PostgreSQL, store the column as unconstrained.
+        // The scale of a computed numeric results from how it was computed, not from a declared type. Like PostgreSQL,
+        // store the column as unconstrained.
         let ty = match ty {
             SqlType::Numeric(_) if !field.metadata().contains_key(atoll_model::TYPE_METADATA_KEY) => {
                 SqlType::Numeric(None)

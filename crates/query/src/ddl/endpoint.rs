@@ -1,4 +1,4 @@
-//! Binds CREATE ENDPOINT and DROP ENDPOINT.
+//! Binds CREATE ENDPOINT and DROP ENDPOINT. An endpoint is an HTTP route that runs stored SQL statements.
 
 use super::{Binder, BoundDdl, create};
 use crate::pg::parse::{self, CreateEndpoint, Statement};

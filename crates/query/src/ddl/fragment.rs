@@ -1,7 +1,7 @@
 //! Binds the fragmentation and allocation of a new table, and explicitly declared fragments.
 //!
 //! Invariant: the bounds of a declared fragment have the types of the fragmentation columns.
-//! [`atoll_model::Catalog::apply`], which has all fragments, checks that they are disjoint.
+//! [`atoll_model::Catalog::apply`], which sees all of the table's fragments, checks that their bounds do not overlap.
 
 use super::options::{self, TableOptions};
 use super::{Binder, BoundDdl, DdlStep, expression, undefined_table};
@@ -167,7 +167,8 @@ fn are_groups(sites: &[String], catalog: &Catalog) -> bool {
     !sites.is_empty() && sites.iter().all(|name| catalog.site(name).is_some_and(|site| catalog.is_group(site.id)))
 }
 
-/// Returns the default fragment count in a cluster. It is large enough for nodes that join later to receive a share.
+/// Returns the default fragment count in a cluster. The count is large enough that nodes that join later can take over
+/// some of the fragments.
 fn default_fragment_count(catalog: &Catalog) -> Option<u32> {
     let node_site_count = catalog.sites.values().filter(|site| site.node().is_some()).count();
     (node_site_count > 0)
@@ -185,8 +186,8 @@ fn check_sites_exist(sites: &[String], catalog: &Catalog) -> Result<()> {
     sites.iter().try_for_each(|site| catalog.site_named(site).map(drop))
 }
 
-/// Returns steps that validate the existing rows of an adopted external table, because the external database has not
-/// enforced Atoll's CHECK constraints.
+/// Returns steps that validate the existing rows of an adopted table (an existing table of an external database that
+/// Atoll uses in place). The external database has not enforced Atoll's CHECK constraints on those rows.
 pub(super) fn adoption_checks<'c>(table: &str, checks: impl Iterator<Item = (&'c str, &'c str)>) -> Vec<DdlStep> {
     checks.map(|(name, expression)| super::alter::validate_check_step(table, name, expression)).collect()
 }

@@ -1,4 +1,5 @@
-//! The DDL binder. Turns a statement and a catalog into catalog changes, and the checks and copies to run between them.
+//! The DDL binder. Turns a statement and a catalog into a sequence of steps: catalog changes, and the validation
+//! queries and row copies to run between them.
 //!
 //! Invariants: binding has no side effects. Names and types are validated as far as the statement allows, and
 //! [`Catalog::apply`] validates the rest. Definitions that Atoll could not enforce later, such as a CHECK that is not a

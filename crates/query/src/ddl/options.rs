@@ -40,7 +40,7 @@ pub struct TableOptions {
     pub refresh: Option<Option<u64>>,
     /// `topic`: the name of the Kafka topic.
     pub topic: Option<String>,
-    /// `ignores_unknown_fields`: true if unknown fields are ignored.
+    /// True for `unknown_fields = 'ignore'`, false for `unknown_fields = 'reject'`.
     pub ignores_unknown_fields: Option<bool>,
 }
 

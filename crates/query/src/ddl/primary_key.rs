@@ -65,7 +65,8 @@ impl Binder<'_> {
             Fragmentation::Hash(hash_columns) if implicit_hash => {
                 let hash_columns = column_names(table, hash_columns);
                 let count = u32::try_from(table.fragments.len()).unwrap_or(u32::MAX);
-                // Hashing by the hidden row ID is the default, not an explicit choice.
+                // Hashing by the hidden row ID is the default for a table without a key, so the new table gets the
+                // default fragmentation for its key.
                 if hash_columns.iter().any(|c| c == atoll_model::ROW_ID_COLUMN) {
                     (NewFragmentation::Default, Some(count))
                 } else {

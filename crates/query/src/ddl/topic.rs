@@ -141,7 +141,8 @@ impl Binder<'_> {
                     sql: format!("SELECT 1 FROM {queue_table} HAVING max(partition) < {partition}"),
                     error: Error::new(ErrorKind::UndefinedObject, format!("partition {partition} does not exist")),
                 }));
-                // A negative end offset pauses the consumer after its topic was recreated, until SEEK sets a position.
+                // A negative end offset marks a consumer that is paused because its topic was recreated. SEEK raises
+                // the end offset to zero, so the consumer resumes.
                 let seek = |(partition, offset): &(u64, u64)| {
                     format!(
                         "INSERT INTO {queue_table} VALUES ({partition}, {offset}, 0, now()) ON CONFLICT (partition) \

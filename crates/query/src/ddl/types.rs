@@ -122,7 +122,7 @@ fn reduced(name: &DataType) -> Option<String> {
     }
 }
 
-/// Returns the integer type underlying `smallserial`, `serial_base_type` or `bigserial`.
+/// Returns the integer type underlying `smallserial`, `serial` or `bigserial`.
 pub fn serial_base_type(name: &DataType) -> Option<SqlType> {
     let DataType::Custom(path, modifiers) = name else { return None };
     if path.0.len() != 1 || !modifiers.is_empty() {

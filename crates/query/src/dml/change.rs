@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 /// Maximum number of retries after concurrent row changes before the statement fails with 40001. Each retry keeps its
-/// locks, so the limit is reached only if new rows keep matching.
+/// locks, so the limit is reached only if additional rows keep starting to match the statement's condition.
 const MAX_RETRIES: u32 = 100;
 
 /// Runs an UPDATE. `with` is the enclosing WITH clause, if any.

@@ -29,7 +29,7 @@ pub(crate) async fn fill(cx: &StatementContext, table: &Table, rows: &mut [Row],
             }
         } else if let Some(default) = &column.default {
             let (types, values) = cx.evaluate_default(default, rows.len())?;
-            // Text in a stored definition is interpreted in UTC.
+            // A default that evaluates to text is parsed in UTC, like all text in stored definitions.
             let zone = if types[0] == SqlType::Text { &Zone::UTC } else { cx.zone() };
             for (row, mut value) in rows.iter_mut().zip(values) {
                 row[position] = assign(value.pop().unwrap_or(Value::Null), &types[0], column, zone)?;

@@ -295,7 +295,8 @@ pub(crate) fn is_cheap(statement: &Insert, catalog: &Catalog) -> bool {
         && values.rows.iter().all(|row| row.content.iter().all(is_simple))
 }
 
-/// Evaluates `now()` and `CURRENT_TIMESTAMP` directly. They are too common to plan each time.
+/// Evaluates `now()` and `CURRENT_TIMESTAMP` directly. They are so common that planning a query for each use would cost
+/// too much.
 fn evaluate_now(cx: &StatementContext, expr: &Expr) -> Option<(SqlType, Value)> {
     is_now(expr).then(|| (SqlType::TimestampTz(None), Value::TimestampTz(cx.session_view.transaction_start())))
 }

@@ -1,8 +1,8 @@
 //! WITH clauses on DML statements, and data-modifying statements in WITH.
 //!
 //! Invariant: in PostgreSQL, all parts of such a statement see the same snapshot and communicate only through
-//! RETURNING. Here they run sequentially, so a statement is accepted only if no part uses a table that another part
-//! modifies. The order is then not observable.
+//! RETURNING. Atoll runs the parts sequentially, so it accepts a statement only if no part uses a table that another
+//! part modifies. The order of execution is then not observable.
 
 use super::{DmlResult, delete, insert, update};
 use crate::session::context::StatementContext;

@@ -1,5 +1,5 @@
-//! Runs a consumer's transactions. Each one dequeues events and commits the effects of the consumer's statements
-//! atomically with the dequeue.
+//! Runs the transactions of a consumer, which executes SQL statements for the events of a topic. Each transaction
+//! dequeues events and commits the effects of those statements atomically with the dequeue.
 //!
 //! Invariant: the result equals running the statements once per event, in order, regardless of how events are grouped
 //! into transactions.
@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// Maximum events in a transaction that runs the statements once per event. Bounds how long it holds its locks.
 const MAX_UNBATCHED_EVENTS: usize = 100;
 
-/// Maximum events in a transaction whose plan may split them into many small batches.
+/// Maximum events in a transaction whose batch plan may split the events into many small batches.
 const MAX_SPLIT_EVENTS: usize = 1000;
 
 /// The context for running a consumer's statements.
@@ -47,8 +47,8 @@ pub(super) trait EventQueue<E>: Send + Sync {
         error: &Error,
     ) -> impl Future<Output = Result<()>> + Send;
 
-    /// Called after a transaction has committed. Returns the number of events that had no row and were dead-lettered
-    /// while being dequeued.
+    /// Called after a transaction has committed. Returns the number of events that could not be converted to a row and
+    /// were therefore dead-lettered by `dequeue`.
     fn on_commit(&mut self, _events: &[E]) -> usize {
         0
     }

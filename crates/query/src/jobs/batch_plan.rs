@@ -112,7 +112,8 @@ impl BatchPlan {
     fn first_batch_len(&self, events: &[Row]) -> usize {
         let mut referenced: Vec<HashSet<String>> = vec![HashSet::new(); self.references.len()];
         for (position, event) in events.iter().enumerate() {
-            // Kafka records can have arbitrary event IDs, including duplicates.
+            // End the batch where the event IDs stop ascending. Kafka records can have arbitrary event IDs, including
+            // duplicates.
             if position > 0
                 && self.event_id.is_some_and(|id| key_text(&event[id]) <= key_text(&events[position - 1][id]))
             {
@@ -184,7 +185,8 @@ impl<'c> Analyzer<'c> {
 
         let query = insert.source.as_deref_mut()?;
         let SetExpr::Select(select) = query.body.as_mut() else { return None };
-        // Without a join an event yields at most one row, so DISTINCT and ORDER BY have no effect on it.
+        // Without a join, an event yields at most one row, so the per-event DISTINCT and ORDER BY have no effect and
+        // can be removed.
         let (distinct, order_by) = (select.distinct.take(), query.order_by.take());
         if !joined_tables.is_empty() && (distinct.is_some() || order_by.is_some()) {
             return None;

@@ -1,6 +1,7 @@
 //! Prevents servers that run on copies of one data directory from deleting each other's blobs.
 //!
-//! Before each sweep, a server writes an empty marker object `server-<directory>-<time>` to the object store.
+//! Before each sweep (a run that deletes unreferenced blobs), a server announces its presence by writing a marker to
+//! the object store. The marker is an empty object named `server-<directory>-<time>`.
 //!
 //! Invariant: a server sweeps only if no other server has written a marker recently, and only after every running
 //! server has had time to write one.

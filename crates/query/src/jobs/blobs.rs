@@ -1,4 +1,5 @@
-//! Garbage collection of unreferenced blobs and of objects left by abandoned uploads.
+//! Garbage collection of unreferenced blobs and of objects left by abandoned uploads. A blob consists of a row in the
+//! blobs table and a stored object that holds its bytes.
 //!
 //! Invariants: a blob's row is deleted before its object, so the object of every row exists. A row is deleted only if
 //! it is unreferenced while locked, so the delete never cascades. A blob that was uploaded or found unreferenced less

@@ -40,7 +40,8 @@ const FULL_SCAN_TIME_DIVISOR: u32 = 20;
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// A consumer's scan position. Only an optimization, to skip the deleted rows that precede the pending ones.
+/// A consumer's scan position in its queue table. It is only an optimization: scans use it to skip the deleted rows
+/// that precede the pending ones.
 struct ScanPosition {
     /// The ID of the last event processed.
     last: Option<String>,
@@ -128,7 +129,8 @@ async fn process_next_events(batch: &Batch<'_>, position: &mut ScanPosition) -> 
     let events = finish_transaction(session, events).await?;
     let is_full = events.len() == limit;
     if !is_full_scan && position.is_rewound(&events, is_full) {
-        // The older events must be processed first.
+        // ALTER CONSUMER has requeued older events. They must be processed first, so restart the scan from the
+        // beginning.
         position.last = None;
         return Ok(false);
     }

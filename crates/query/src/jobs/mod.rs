@@ -1,7 +1,7 @@
 //! Background jobs: running consumers, refreshing materialized views, and deleting expired data.
 //!
-//! Invariant: each job is an ordinary transaction with its owner's privileges, so it is atomic. Only the coordinator
-//! runs jobs, because concurrent runs would conflict.
+//! Invariant: each job is an ordinary transaction with its owner's privileges, so it is atomic. Only the cluster's
+//! coordinator runs jobs, because runs on several nodes would conflict.
 
 mod batch;
 pub(crate) mod batch_plan;
@@ -59,7 +59,8 @@ impl Jobs {
         self.errors.lock().remove(&id);
     }
 
-    /// Records a job's error. Returns true if it should be logged: it is new, and it is not a transient conflict.
+    /// Records a job's error. Returns true if the error should be logged: it differs from the job's previous error and
+    /// is not a transient conflict.
     fn record_failure(&self, id: RelationId, error: &Error) -> bool {
         let text = error.to_string();
         let is_new = self.errors.lock().insert(id, text.clone()).is_none_or(|last| last != text);

@@ -1,8 +1,8 @@
 //! A consumer's offsets in the partitions of a broker topic. They are stored in the consumer's queue table, one row per
 //! partition.
 //!
-//! Invariant: offsets are compared and set in the same transaction as the records' effects. If two workers process the
-//! same records, one of them fails.
+//! Invariant: offsets are advanced with a compare-and-set, in the same transaction that applies the records' effects.
+//! If two workers process the same records, one of them fails.
 
 use crate::session::{events_table, scan_rows};
 use atoll_model::{Consumer, Error, ErrorKind, Result, Row, Value};

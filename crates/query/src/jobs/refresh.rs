@@ -23,8 +23,8 @@ pub(super) struct RefreshInputs {
     queries: Vec<String>,
 }
 
-/// Returns the views that are due for a refresh. A view created WITH NO DATA may not have its fragments yet, so its
-/// schedule starts with its first manual refresh.
+/// Returns the views that are due for a refresh. A view created WITH NO DATA is not due until it has been refreshed
+/// manually, because its fragments may not have been declared yet.
 pub(super) fn due(catalog: &Catalog) -> impl Iterator<Item = RelationId> {
     let now = clock::now();
     let is_due = move |interval: u64, as_of: Option<i64>| {

@@ -68,7 +68,8 @@ fn next_offsets(positions: &Positions) -> Vec<i64> {
 }
 
 impl Subscription {
-    /// Waits briefly for the next records and processes them.
+    /// Waits briefly for the next records and processes them. `last` is the subscription that the previous call
+    /// returned, if any.
     pub(super) async fn step(last: Option<Subscription>, batch: &Batch<'_>) -> Result<Subscription> {
         let (broker, broker_topic) = batch.engine.external.broker(batch.catalog, batch.consumer.topic)?;
         let mut subscription = match last.filter(|last| Arc::ptr_eq(&last.broker, &broker)) {

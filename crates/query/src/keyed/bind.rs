@@ -161,7 +161,7 @@ impl Plan {
                 }
                 None => {
                     let (from, value) = params::plain_literal(expr)?;
-                    // A literal can replace the comparison only if it converts without loss.
+                    // Use a literal as the key value only if it converts to the column's type without loss.
                     let exact = matches!(
                         (&from, ty),
                         (SqlType::Int8, SqlType::Int2 | SqlType::Int4 | SqlType::Int8) | (SqlType::Text, _)

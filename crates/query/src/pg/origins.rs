@@ -1,8 +1,8 @@
 //! Recovers the types of `jsonb` and `inet` values that the planner treats as text, such as the results of `CASE`,
 //! `coalesce`, `nullif` and `unnest`.
 //!
-//! Invariant: plans are not modified. The type is found by tracing a value to its origin, so that it is compared with
-//! the right semantics.
+//! Invariant: plans are not modified. A value's type is found by tracing the value to its origin, so that comparisons
+//! can use that type's semantics instead of those of text.
 
 use crate::expressions;
 use atoll_model::SqlType;
@@ -70,7 +70,7 @@ pub(crate) fn output_column_type(node: &LogicalPlan, column_index: usize) -> Opt
     }
 }
 
-/// Like [`expressions::inputs`], but restores the lost types of the columns that `node` reads.
+/// Like [`expressions::input_schema`], but restores the lost types of the columns that `node` reads.
 ///
 /// # Errors
 /// Any DataFusion error.

@@ -1,9 +1,10 @@
 //! The session time zone in query plans.
 //!
-//! Invariant: functions and casts read the zone from DataFusion's options at run time. Constant folding uses it too, so
-//! an optimized plan is valid for only one zone, and the zone is part of the plan cache key. The same applies to the
-//! date style, which the zone carries. A timestamp literal without an offset is in the session zone, except in a stored
-//! definition, where it is in UTC for every session.
+//! Invariant: functions and casts read the zone from DataFusion's options at run time. Constant folding uses the zone
+//! too, so an optimized plan is valid for only one zone, and the zone is part of the plan cache key. The same applies
+//! to the date style, which is stored in the `Zone` value. A timestamp literal without an offset is in the session
+//! zone, except in a stored definition (such as a view, default or CHECK constraint), where it is in UTC for every
+//! session.
 
 use super::unknown::{UnknownLiterals, literal};
 use crate::{expressions, rows};

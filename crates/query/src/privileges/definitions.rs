@@ -22,7 +22,7 @@ use datafusion::sql::sqlparser::ast::{ObjectName, Statement as Ast};
 /// # Errors
 /// `InsufficientPrivilege`.
 pub(crate) fn check_before_binding(statement: &Statement, catalog: &Catalog, role: &str) -> Result<()> {
-    // The binder reports names that are not valid in schema `public`.
+    // Let a name that is not valid in schema `public` pass here, because the binder reports it.
     let check_named_owner =
         |name: &ObjectName| relation_name(name).map_or(Ok(()), |name| check_owner(catalog, role, &name));
     match statement {
@@ -245,7 +245,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
             }
             check_schema_create(catalog, owner)
         }
-        // Adding a primary key creates an index, so `TakeAccess` also requires CREATE on the schema.
+        // Adding a primary key creates an index, so `CopyAccess` also requires CREATE on the schema.
         CatalogCommand::ReplaceTable { from, .. } => check_owner(catalog, role, from),
         CatalogCommand::CopyAccess { relation: _, from } => {
             check_owner(catalog, role, from)?;

@@ -60,7 +60,8 @@ pub(crate) struct AuthorizationContext {
 impl AuthorizationContext {
     /// Creates the context from the transaction's catalog and the latest committed one.
     pub(crate) fn new(snapshot: Arc<Catalog>, latest: Arc<Catalog>) -> Self {
-        // A transaction that changes the catalog holds its lock, so no newer catalog can be committed.
+        // The transaction's catalog is newer only if the transaction has changed it. The transaction then holds the
+        // catalog lock, so no newer catalog can be committed.
         let current = if latest.version < snapshot.version { snapshot.clone() } else { latest };
         AuthorizationContext { snapshot, current }
     }
@@ -81,9 +82,9 @@ impl AuthorizationContext {
     }
 }
 
-/// Caches whether privilege checks can be skipped for a role in one context. They can if the role and all view owners
-/// are superusers. Owners matter because even a superuser's query fails if a view's owner cannot read the view's
-/// tables.
+/// Caches whether privilege checks can be skipped for a role in one context. Checks can be skipped if the role and all
+/// view owners are superusers. Owners matter because even a superuser's query fails if a view's owner cannot read the
+/// view's tables.
 #[derive(Default)]
 pub(crate) struct SuperuserCache(Option<(AuthorizationContext, Arc<str>, bool)>);
 

@@ -1,10 +1,11 @@
 //! Three-valued logic for `x op ANY (array)`.
 //!
-//! DataFusion ignores the NULL elements of the array, and returns NULL for `NULL = ANY ('{}')`. This rule passes its
-//! result through a function that corrects both cases. Its plan for `ALL` is correct.
+//! DataFusion ignores the NULL elements of the array, and returns NULL for `NULL = ANY ('{}')`. This rule passes
+//! DataFusion's result through a function that corrects both cases. DataFusion's plan for `ALL` needs no correction.
 //!
 //! Invariant: a comparison stays uncorrected only where false and NULL have the same effect: in a filter or a join
-//! condition, under nothing but AND and OR. There it can still select fragments and index ranges.
+//! condition, under nothing but AND and OR. Leaving it uncorrected there lets the planner use it to select fragments
+//! and index ranges.
 
 use crate::expressions;
 use datafusion::arrow::array::{Array, AsArray, BooleanArray, ListArray};

@@ -461,7 +461,8 @@ impl<'a> Rewriter<'a> {
             return Ok((expr, changed));
         };
         if left.column_refs().iter().any(|column| has_column(&subquery.subquery, column)) {
-            // Inside the subquery, the column's name would resolve to a different column.
+            // Use the apply function instead, because inside the subquery a column of the left operand would resolve to
+            // a different column with the same name.
             return Ok((
                 self.build_apply_call(ApplyKind::In { negated: true }, subquery, Some(left.as_ref().clone()))?,
                 true,

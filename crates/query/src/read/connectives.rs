@@ -1,10 +1,11 @@
 //! Prevents DataFusion from deriving a sort order for AND and OR.
 //!
-//! DataFusion assumes that both operators preserve the order of their operands. That is wrong if an operand is NULL:
-//! over ascending IDs, `id > 2 OR NULL` is NULL first and true afterwards, although NULL sorts last.
+//! DataFusion assumes that both operators preserve the sort order of their operands. That is wrong if an operand is
+//! NULL: over ascending IDs, `id > 2 OR NULL` is NULL first and true afterwards, although NULL sorts last.
 //!
 //! Invariant: wherever the physical planner could use the order of such an expression, the expression is wrapped in an
-//! opaque function. This rewrite runs after localization, so it does not change what is pushed down to sites.
+//! opaque function. This rewrite runs after localization (the step that replaces tables with their fragments), so it
+//! does not change what is pushed down to sites.
 
 use crate::expressions;
 use crate::pg::functions::plain;

@@ -1,6 +1,7 @@
 //! The query engine: session states for planning, optimization and execution.
 //!
-//! Invariant: every executed plan was localized for the transaction that it runs in.
+//! Invariant: every executed plan was localized for the transaction that it runs in. Localization replaces each table
+//! with the fragments that the query needs, bound to that transaction.
 
 use super::apply::{self, SubqueryContext, SubqueryContextExtension};
 use super::catalog::{self, AtollSchemaProvider};

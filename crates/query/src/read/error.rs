@@ -88,13 +88,13 @@ fn map_schema(error: &SchemaError) -> Error {
                 .hint("Use AS to give each column a unique name.")
         }
         SchemaError::FieldNotFound { field, valid_fields } => {
-            // Aliases that the planner generates for subqueries.
+            // Recognize the aliases that the planner generates for subqueries.
             let is_generated = |name: &str| name == "the values" || name.starts_with("__correlated_sq");
             if field.relation.as_ref().is_some_and(|r| is_generated(r.table())) || field.name.contains("outer_ref(") {
                 return Error::unsupported("this form of correlated subquery with IN, ANY or ALL is not supported")
                     .hint("Use EXISTS or a join instead.");
             }
-            // Several columns have this name, and were renamed internally.
+            // The name is ambiguous rather than missing if several columns have it and were renamed internally.
             if valid_fields.iter().filter(|v| v.name != field.name && shown(&v.name) == field.name).count() > 1 {
                 return Error::new(
                     ErrorKind::AmbiguousColumn,

@@ -1,6 +1,7 @@
-//! Interrupts work that does not yield: planning, and nested-loop joins, which compare all pairs of rows in one poll.
+//! Interrupts work that does not yield to the async runtime: planning, and nested-loop joins, which compare all pairs
+//! of rows in one poll.
 //!
-//! Invariant: every operator checks the statement's interrupt at least once per batch, so a cancel request or
+//! Invariant: every operator checks for cancellation at least once per batch, so a cancel request or
 //! `statement_timeout` ends the statement promptly.
 
 use super::error::external;

@@ -3,9 +3,9 @@
 //! Invariant: a fragment is pruned only if none of its rows can match in *any* remaining fragment of the other table,
 //! and the join discards unmatched rows (both sides of an inner join, the inner side of an outer or semi join).
 //!
-//! For example, let `c` be co-located with `p` on `c.x = p.y`, and let the join condition be `c.x = p.y`. A row in
-//! fragment i of `c` can only match rows in the parent fragment named by i's bounds. If reduction prunes that fragment
-//! of `p`, the join finds no match for any row of i.
+//! For example, let `c` be co-located with `p` on `c.x = p.y`, and let the join condition be `c.x = p.y`. The bounds of
+//! each fragment `f` of `c` name one fragment of `p`, and the rows of `f` can match only rows in that fragment. If
+//! reduction prunes that fragment of `p`, the join finds no match for any row of `f`, so `f` is pruned too.
 
 use super::localize::table_of;
 use super::table::AtollTable;
@@ -243,7 +243,7 @@ pub(super) fn matching_fragment_pairs(
     Some(pairs)
 }
 
-/// If `child` is derived from `parent` on these columns, pairs each child fragment with its parent fragment.
+/// If `child` is co-located with `parent` on these columns, pairs each child fragment with its parent fragment.
 fn derived_fragment_pairs(
     child: &Table,
     column: ColumnId,

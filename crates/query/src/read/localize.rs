@@ -55,7 +55,7 @@ pub(crate) fn localize(
     txn: &Arc<dyn Transaction>,
 ) -> Result<LocalizedPlan> {
     let mut reductions = vec![];
-    // Both traversals visit the scans in the same order: a node's subqueries, then its inputs.
+    // `scan_contexts` and the traversal below visit the scans in the same order: a node's subqueries, then its inputs.
     let mut contexts = join::scan_contexts(&plan).into_iter();
     let plan = plan.transform_up_with_subqueries(|node| {
         let LogicalPlan::TableScan(mut scan) = node else { return Ok(Transformed::no(node)) };
@@ -88,7 +88,7 @@ pub(crate) fn localize(
     let partition_wise_plan = partition_wise::split_joins(plan.data.clone())?;
     let fallback = partition_wise_plan.transformed.then_some(plan.data);
     Ok(match sites::push_down_to_sites(&partition_wise_plan.data, cluster, txn)? {
-        // The fallback plan has no pushdown, but can still read from every site.
+        // The fallback plan has no pushdown. It still works for every site, because all sites support plain scans.
         Some(pushed_down) => LocalizedPlan {
             plan: pushed_down,
             fallback: Some(fallback.unwrap_or(partition_wise_plan.data)),

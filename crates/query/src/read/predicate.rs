@@ -1,8 +1,10 @@
-//! Derives column domains from the predicates on one table. The domains are used for reduction and for scan key ranges.
+//! Derives column domains from the predicates on one table. A domain is the set or range of values that the predicates
+//! allow for a column. The domains are used for fragment pruning (reduction) and for scan key ranges.
 //!
-//! Invariant: every result is a *necessary* condition. A row that satisfies the predicate is in every computed domain,
-//! in one of the computed fragments, and in one of the computed ranges. The predicate is evaluated again above the
-//! scan. A WHERE clause keeps a row only if it is true, so NULL can be treated as false throughout.
+//! Invariant: every result is implied by the predicate, but may also admit rows that do not satisfy it. A row that
+//! satisfies the predicate is in every computed domain, in one of the computed fragments, and in one of the computed
+//! ranges. The predicate is evaluated again above the scan. A WHERE clause keeps a row only if its condition is true,
+//! so NULL can be treated as false throughout.
 
 use crate::rows;
 use atoll_model::{ColumnId, Domain, FragmentBounds, Fragmentation, SqlType, Table, Value};

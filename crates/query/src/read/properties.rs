@@ -1,12 +1,12 @@
 //! Hides the properties of an input (ordering, constants, equivalent columns) that do not hold for the output of its
 //! parent node.
 //!
-//! DataFusion 55 propagates all of them. But an outer join or a grouping set can replace a constant with NULL, which
-//! leads to duplicate groups or a skipped `ORDER BY`. Also, the order of a join's first input restarts for each row of
-//! the second.
+//! DataFusion 55 propagates all of these properties. But an outer join or a grouping set can replace a constant with
+//! NULL, which leads to duplicate groups or a skipped `ORDER BY`. Also, a join's output is not sorted like its first
+//! input, because that order restarts for each row of the second input.
 //!
-//! Invariant: after join selection, the inputs of these nodes report only properties that also hold for the node's
-//! output.
+//! Invariant: after join selection, the inputs of joins and grouping sets report only properties that also hold for the
+//! node's output.
 
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
 use datafusion::common::{JoinType, Result, Statistics};

@@ -53,7 +53,8 @@ pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     rules
 }
 
-/// A marker for plans that read many rows. For small plans, projection pushdown costs more than it saves.
+/// Marks plans that read many rows. Projection pushdown runs only for these, because for small plans it costs more than
+/// it saves.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LargeReadMarker;
 

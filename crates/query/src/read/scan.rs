@@ -393,8 +393,8 @@ impl ExecutionPlan for FragmentScanExec {
     ) -> Result<FilterPushdownPropagation<Arc<dyn ExecutionPlan>>> {
         let count = pushed.parent_filters.len();
         // Static predicates stay above the scan, because they were already used for reduction and key ranges. Dynamic
-        // filters are applied here, before rows are shipped. With a limit, they would change which rows count toward
-        // it.
+        // filters are applied here, before rows are shipped. A scan with a limit rejects them, because they would
+        // change which rows count toward the limit.
         if !matches!(phase, FilterPushdownPhase::Post) || self.limit.is_some() {
             return Ok(FilterPushdownPropagation::with_parent_pushdown_result(vec![PushedDown::No; count]));
         }

@@ -62,7 +62,8 @@ impl SessionView {
         AuthorizationContext::new(self.txn.catalog(), self.cluster.catalog())
     }
 
-    /// Returns a setting's effective value, which the session clock or the transaction's mode can override.
+    /// Returns a setting's effective value. For some settings, this comes from the session clock (used for leaderless
+    /// tables) or the transaction's mode instead of the stored value.
     fn effective_setting(&self, name: &str, value: &str) -> String {
         let clock_value = super::leaderless::clock_setting(name, &self.clock, &*self.cluster);
         clock_value.unwrap_or_else(|| settings::mode(&self.txn.options(), name).unwrap_or(value).to_owned())
@@ -80,11 +81,12 @@ impl SessionView {
     }
 }
 
-/// Blocks on a future inside a SQL function. The runtime moves the thread's other tasks elsewhere in the meantime.
+/// Blocks on a future inside a SQL function. The runtime moves the thread's other tasks to another thread in the
+/// meantime.
 ///
 /// # Errors
 /// `SerializationFailure` on a thread that must not block. This happens if a statement was classified as safe to run
-/// inline on the event loop, but a schema change has made it call such a function.
+/// inline on the event loop, but a schema change has made it call a blocking function.
 fn block_on_in_function<T>(future: impl Future<Output = Result<T>>) -> Result<T> {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return Err(Error::new(ErrorKind::SerializationFailure, "table definition was changed concurrently")

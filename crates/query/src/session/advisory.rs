@@ -1,7 +1,7 @@
 //! A session's advisory locks, both session-level and transaction-level.
 //!
-//! Each time the session acquires a lock, it records a hold. Only the first hold requests the lock from the node, and
-//! the lock is released when its last hold ends.
+//! Each time the session acquires a lock, it records that acquisition as a *hold*. Only the first hold requests the
+//! lock from the node, and the lock is released when its last hold ends.
 //!
 //! Invariant: the session holds every lock that it has recorded, or its next statement fails. After the cluster's term
 //! changes, all locks are reacquired before anything else runs.

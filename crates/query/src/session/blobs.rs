@@ -31,7 +31,8 @@ impl SqlSession {
         }
         let no_table = || Error::internal("table for blobs does not exist");
         txn.lock_table(txn.catalog().table(BLOBS_TABLE).ok_or_else(no_table)?, TableLock::Write).await?;
-        // The lock keeps the site from changing, because dropping the site checks this table's rows.
+        // The table lock keeps the object store's site from being dropped, because dropping that site checks this
+        // table's rows.
         txn.begin_statement().await?;
         let catalog = txn.catalog();
         let table = catalog.table(BLOBS_TABLE).ok_or_else(no_table)?;

@@ -62,7 +62,7 @@ pub(crate) struct Bound {
 pub(crate) enum Kind {
     /// A query.
     Query,
-    /// A statement that accesses rows by key.
+    /// A statement that accesses a single row by its primary key and bypasses the planner.
     Keyed(keyed::Plan),
     /// INSERT, UPDATE, DELETE.
     Dml,

@@ -1,4 +1,4 @@
-//! Validation of an endpoint's statements before it is created.
+//! Validation of an HTTP endpoint's SQL statements before the endpoint is created.
 
 use super::SqlSession;
 use crate::dml;

@@ -1,5 +1,5 @@
-//! Event processing in a session: dequeues pending events, and runs statements in which the topic's name refers to
-//! them.
+//! Event processing for the consumers of a topic: dequeues pending events, and runs statements in which the topic's
+//! name refers to just those events.
 
 use super::SqlSession;
 use super::bound::Bound as BoundStatement;

@@ -1,8 +1,9 @@
-//! The `atoll.forwarding` setting, which notifies a routing client when it has sent a statement to the wrong node.
+//! The `atoll.forwarding` setting, which notifies a client that routes its own statements when it has sent one to the
+//! wrong node.
 //!
 //! Invariant: a statement counts as forwarded if it uses a fragment whose serving replicas are all on other nodes. The
 //! check runs after the statement has finished, which for a query is after the last row. If the statement is rejected,
-//! its transaction fails, so it has no effect.
+//! its transaction fails, so the statement has no effect.
 
 use super::SqlSession;
 use super::bound::{Bound, Kind};
@@ -45,7 +46,8 @@ pub(super) struct ForwardingState(Option<Arc<NodeState>>);
 struct NodeState {
     /// This node's ID, or `None` on a standalone server.
     node: Option<NodeId>,
-    /// The notice for the last statement, whose stream may end outside any call to the session.
+    /// The notice for the last statement. It is stored in shared state because the statement's result stream may end
+    /// outside any call to the session.
     notice: Mutex<Option<Notice>>,
 }
 

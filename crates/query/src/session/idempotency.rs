@@ -1,10 +1,10 @@
 //! Stored responses for idempotent requests. A retried request changes nothing and gets the original response.
 //!
-//! Invariant: a response is committed atomically with its request's writes. Looking up a response locks its key until
-//! the transaction ends, so concurrent duplicates are serialized.
+//! Invariant: a response is committed atomically with its request's writes. Looking up a response locks its idempotency
+//! key until the transaction ends, so concurrent duplicates are serialized.
 //!
-//! A broker commits independently. If a request sends events to a broker, its key is committed before the events are
-//! sent, and its response afterwards. The events are therefore never sent twice.
+//! A broker cannot take part in the transaction. If a request sends events to a broker, its idempotency key is
+//! committed before the events are sent, and its response afterwards. The events are therefore never sent twice.
 
 use super::{SqlSession, control};
 use crate::broker::OutgoingEvents;

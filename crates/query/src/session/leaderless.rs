@@ -1,8 +1,9 @@
-//! Session settings for leaderless tables. The values of `atoll.session_clock` and `atoll.last_write` depend on the
-//! session's transactions, so they are stored in its [`SessionClock`] instead of with the other settings.
+//! Session settings for leaderless tables. The session clock records the fragment versions that the session's reads
+//! must include. The values of `atoll.session_clock` and `atoll.last_write` depend on the session's transactions, so
+//! they are stored in its [`SessionClock`] instead of with the other settings.
 //!
-//! Invariant: from the statement after `SET atoll.session_clock` on, the session requires the versions that the SET
-//! added. A rollback does not remove them.
+//! Invariant: every statement after `SET atoll.session_clock` requires the versions that the SET added to the clock. A
+//! rollback does not remove them.
 
 use super::SqlSession;
 use atoll_model::leaderless::Clock;

@@ -53,7 +53,8 @@ impl SqlSession {
     async fn rows_of_view(&mut self, cx: &StatementContext, query: &str) -> Result<(Vec<SqlType>, Vec<Row>)> {
         let (catalog, ast) = (cx.txn.catalog(), super::sql::parse_one(query)?);
         let Some(dependencies) = self.query_dependencies(&catalog, &ast)? else { return cx.query_rows(query).await };
-        // Take all snapshots together, although the fragments are read sequentially.
+        // Take the snapshots of all fragments now, at the same time, even though the fragments are then read one after
+        // another.
         for table in dependencies.tables.iter().filter_map(|id| catalog.tables.get(id)) {
             (0..table.fragments.len()).for_each(|fragment_index| {
                 _ = cx.txn.site_for_read(&FragmentRef { table: table.clone(), position: fragment_index })

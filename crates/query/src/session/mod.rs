@@ -232,8 +232,8 @@ impl SqlSession {
         if let Some(txn) = self.current.txn().filter(|_| !self.current.is_failed())
             && let Some(outgoing) = crate::broker::OutgoingEvents::take_from(&**txn)
         {
-            // The transaction only sends events to a broker and has no other writes. Roll it back instead of
-            // committing, because a commit could fail.
+            // The transaction only sends events to a broker and has no other writes, so there is nothing to commit.
+            // Roll it back instead, because a commit could fail.
             self.current.rollback();
             return Box::pin(self.engine.external.send(outgoing?)).await.map(|()| true);
         }

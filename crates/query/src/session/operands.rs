@@ -4,7 +4,8 @@
 //! would leave too little room for the other operand's integer part, and the statement would fail with 22003.
 //!
 //! Invariant: a truncated parameter gives the same result as the original when it is compared with, or rounded to the
-//! scale of, any column, cast or literal of the statement. Arithmetic uses at least [`MIN_OPERAND_SCALE`] fractional digits.
+//! scale of, any column, cast or literal of the statement. Arithmetic uses at least [`MIN_OPERAND_SCALE`] fractional
+//! digits.
 
 use super::bound::Bound;
 use super::names;

@@ -1,7 +1,7 @@
 //! The shared plan cache, which lets sessions reuse statements that another session has bound and optimized.
 //!
-//! Invariants: an entry's key includes the published catalog, the user and role, and the declared parameter types.
-//! Statements that see uncommitted DDL are never shared. A new catalog empties the cache.
+//! Invariants: an entry's key includes the latest committed catalog, the user and role, and the declared parameter
+//! types. Statements that see uncommitted DDL are never shared. A new catalog empties the cache.
 
 use super::bound::{Bound, Kind};
 use crate::privileges::Identity;

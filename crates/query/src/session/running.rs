@@ -39,8 +39,8 @@ impl SqlSession {
             .downcast::<Bound>()
             .map_err(|_| Error::internal("statement was prepared by a different engine"))?;
         self.apply_pending_settings();
-        // Futures outside the keyed fast path are boxed, here and in `run_bound`. This function's future is created for
-        // every statement, and is as large as the largest future that it contains.
+        // Box the futures of everything except primary key lookups, here and in `run_bound`. This function's future is
+        // created for every statement, and would otherwise be as large as the largest future that it contains.
         if matches!(bound.kind, Kind::Control) {
             return Box::pin(self.control(&bound, &prepared.sql, &params)).await;
         }
@@ -64,8 +64,8 @@ impl SqlSession {
                 Ok(()) => self.run_bound(&txn, &bound, prepared, &params).await,
                 Err(error) => Err(error),
             };
-            // If DDL committed before the statement acquired its table lock, restart the statement. The lock is still
-            // held.
+            // If DDL committed before the statement acquired its table lock, restart the statement. The transaction
+            // keeps the lock for the restart.
             match result {
                 Err(e)
                     if e.is_before_any_effect()
@@ -84,8 +84,8 @@ impl SqlSession {
                         self.engine.cluster.maintenance().wait_until_marked_stale(site).await?;
                     }
                     if attempt > 1 {
-                        // The site passed the health check after the last attempt, as a node that is about to stop
-                        // does. Back off.
+                        // The site failed again although it passed the health check after the previous attempt. This
+                        // happens when its node is about to stop, so back off.
                         tokio::time::sleep(attempt * RETRY_DELAY).await;
                     }
                     txn = self.statement_transaction(is_standalone_read)?;

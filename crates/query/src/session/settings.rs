@@ -419,7 +419,8 @@ impl Settings {
                 "false" | "no" | "0" => Ok("off".into()),
                 _ => Err(invalid()),
             },
-            // RESET is allowed, because the value is always the session user.
+            // SET is rejected. RESET does not reach this point and is allowed, because the value is always the session
+            // user.
             "session_authorization" => Err(read_only_error(name)),
             _ if READ_ONLY_SETTINGS.contains(&name) => Err(read_only_error(name)),
             // Changing the role needs a membership check against the catalog. See [`Settings::set_role`].

@@ -1,8 +1,8 @@
-//! SPLIT FRAGMENT, MERGE FRAGMENTS, SALT KEY and related statements. Their work continues independently of the session,
-//! so they cannot be part of a transaction.
+//! SPLIT FRAGMENT, MERGE FRAGMENTS, SALT KEY (which spreads the rows of a hot key over several fragments) and related
+//! statements. Their work continues independently of the session, so they cannot be part of a transaction.
 //!
-//! Invariant: a request always names the root table of a colocation group and its fragments, whichever table in the
-//! group the statement named.
+//! Invariant: if a statement names a colocated table, the request sent to the cluster names the root table of the
+//! colocation group and the root's fragments instead.
 
 use super::SqlSession;
 use crate::pg::parse::Splitting;

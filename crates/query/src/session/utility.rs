@@ -103,7 +103,8 @@ impl SqlSession {
                         self.recheck_privileges(&commands, &checked_catalog, &identity)?;
                     }
                     self.engine.external.prepare(&txn.catalog(), &command).await?;
-                    // Check the tag, because ALTER TABLE also creates a table when it rewrites one.
+                    // Send the notice only for CREATE TABLE, because ALTER TABLE also creates a table when it rewrites
+                    // one.
                     if definition.tag == "CREATE TABLE" {
                         self.notice_unreplicated(&txn.catalog(), &command);
                     }
@@ -128,8 +129,8 @@ impl SqlSession {
                         Error::new(ErrorKind::UndefinedTable, format!("relation \"{sequence}\" does not exist"))
                     })?;
                     self.engine.cluster.sequences().set_sequence(id, value, false).await?;
-                    // RESTART gives the sequence a new ID. Carry its `currval` over, because a restart must not affect
-                    // it.
+                    // RESTART gives the sequence a new ID. Carry its `currval` over to that ID, because a restart must
+                    // not change `currval`.
                     let mut values = self.sequences.lock();
                     let current =
                         checked_catalog.sequence(&sequence).and_then(|old| values.by_sequence.get(&old.id).copied());
@@ -168,7 +169,7 @@ impl SqlSession {
             return Err(Error::new(ErrorKind::DuplicateTable, format!("relation \"{}\" already exists", create.name)));
         }
         let plan = context::plan(&cx.state, crate::session::sql::parse_one(&query.to_string())?).await?;
-        // Optimize first, because the types of a UNION's branches are only unified then.
+        // Optimize first, because the types of a UNION's branches are only unified during optimization.
         let plan = cx.engine.optimize(&cx.state, &plan)?;
         let mut columns = ddl::columns_from_schema(plan.schema().as_arrow(), &create.column_names)?;
         if create.kind == TableKind::Materialized {

@@ -1,7 +1,7 @@
 //! The `Environment` of a cluster node: embedded sites on this and other nodes, external databases, and the other
 //! nodes.
 //!
-//! Invariant: every site is opened in the coordinator's epoch.
+//! Invariant: every site is opened with the epoch (the term number) of the current coordinator.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -45,7 +45,8 @@ impl ClusterEnvironment {
         let (consensus, caller) = (manager.consensus.clone(), Caller { epoch: *epoch, incarnation });
         let address = move || consensus.address(node);
         let terms = manager.clone();
-        // When all nodes are stopped together, some exit before their leave message is received.
+        // Count a node as having left if this node is shutting down too. When all nodes are stopped together, some exit
+        // before their leave message is received.
         let has_left = move || {
             terms.is_shutting_down.load(Ordering::Relaxed)
                 || terms.members.is_terminated()

@@ -1,6 +1,6 @@
 //! Serves replica groups to other nodes. The coordinator runs all replica groups.
 //!
-//! Invariant: a group is served only for the epoch in which this node is the coordinator.
+//! Invariant: a group is served only for the epoch (the term number) in which this node is the coordinator.
 
 use std::sync::{Arc, Weak};
 

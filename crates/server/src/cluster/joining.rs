@@ -51,8 +51,8 @@ impl ClusterJoiner<'_> {
             interrupted => interrupted,
         };
         let Some(former) = former else { return Ok(()) };
-        // The store may be a backup of the founder's database from before the cluster existed. Any other store must be
-        // empty, because joining would hide its data.
+        // The store may be a backup of the founding node's database from before the cluster existed. Any other store
+        // must be empty, because joining would hide its data.
         if self.marks.rejoining_cluster().is_none()
             && membership::bootstrap_state(&*self.local_site, self.me).await?.cluster != former.id
         {

@@ -1,6 +1,6 @@
-//! Errors for clients of a node that can neither join a term nor enter minority mode, because too few nodes are
-//! reachable. The errors name the missing nodes. They are returned immediately, because the state lasts until those
-//! nodes are started.
+//! Errors for clients of a node that reaches too few nodes to join a term, and that also cannot enter minority mode
+//! (serving only the data stored solely on this node). The errors name the missing nodes. They are returned immediately
+//! rather than after a wait, because the situation lasts until those nodes are started.
 
 use std::time::Duration;
 

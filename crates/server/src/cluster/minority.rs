@@ -53,7 +53,7 @@ impl TermManager {
         availability: &watch::Sender<Availability>,
     ) {
         let mut is_removed = self.consensus.is_removed();
-        // The checks below determine whether the wait timed out.
+        // The result is ignored, because the checks below determine whether the wait timed out.
         tokio::select! {
             _ = tokio::time::timeout(MINORITY_MODE_DELAY, until_coordinator_or_removed(role, &mut is_removed)) => {}
             () = self.report_missing_nodes(availability), if self.has_never_joined() => {}

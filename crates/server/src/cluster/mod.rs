@@ -3,8 +3,8 @@
 //! Every node holds a replica of the consensus state, serves its embedded sites to the other nodes, accepts clients and
 //! runs their transactions. One node at a time is the coordinator ([`term`]), which runs the cluster-wide tasks.
 //!
-//! Invariant: a coordinator acts within one epoch, and a participant must admit that epoch before it accepts any change
-//! from it.
+//! Invariant: a coordinator acts within one epoch (the number of its term). A participant must admit that epoch, which
+//! fences off earlier ones, before it accepts any change from the coordinator.
 
 mod current;
 mod environment;

@@ -42,8 +42,8 @@ impl ThisNode {
         catalog.sites.values().any(|site| site.node() == Some(self.me)) && (!needs_password || catalog.has_password())
     }
 
-    /// Returns the members of the cluster. Until the failure detector runs, only the exchange of high-water marks shows
-    /// which are alive.
+    /// Returns the members of the cluster. Until the failure detector runs, a member counts as alive if this node
+    /// exchanges high-water marks with it (the records of store progress that nodes compare to detect a stale store).
     fn members(&self) -> Vec<NodeInfo> {
         if let Some(terms) = self.terms.get() {
             return terms.nodes();

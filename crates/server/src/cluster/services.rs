@@ -1,5 +1,8 @@
 //! The RPC services of a node. The node starts listening before its store has been validated.
 //!
+//! Nodes validate their stores by comparing high-water marks, which record how far each store has advanced. A store
+//! that is behind the mark that its peers recorded was erased or restored from a backup.
+//!
 //! Invariant: apart from heartbeats, a request is served only if high-water marks were recently compared with its
 //! sender.
 

@@ -1,9 +1,9 @@
 //! The lifecycle of a node once it is listening. The node validates its store, joins the cluster, and serves under each
 //! successive coordinator. This ends when the node is stopped, or when the high-water marks show that a store's history
-//! has diverged.
+//! has diverged. A high-water mark records how far a node's store has advanced, and peers remember each other's marks.
 //!
-//! Invariant: Raft starts only after [`HighWaterMarks`] has confirmed that the store is not stale, or has erased its consensus
-//! state.
+//! Invariant: Raft starts only after [`HighWaterMarks`] has confirmed that the store is not stale, or has erased the
+//! store's consensus state.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -87,8 +87,9 @@ impl Startup {
             set_cluster: &*self.set_cluster,
         };
         let (has_cluster, has_peers) = (stored.cluster().is_some(), stored.members().iter().any(|m| m.node != self.me));
-        // Skip the addresses of known members, where a different cluster ID is not a configuration error. The founder
-        // may have lost its disk and founded a new cluster, so this node must still contact it.
+        // Check the cluster ID only at addresses that do not belong to known members. At a member's address, a
+        // different ID is not a configuration error: the founding node may have lost its disk and founded a new
+        // cluster, and this node must still contact it.
         let mut non_members = self.config.join.clone();
         non_members.retain(|seed| stored.members().iter().all(|member| member.address != *seed));
         drop(stored);

@@ -131,7 +131,7 @@ impl TermManager {
         let is_over = |role: &Role| match *role {
             Role::Coordinator { epoch: current } => current != epoch || coordinator != me,
             Role::Follower { epoch: current, .. } => current != epoch || coordinator == me,
-            // A follower is notified of the end by the coordinator.
+            // A follower stays in the term until the coordinator notifies it that the term has ended.
             Role::Vacant => coordinator == me,
         };
         let watched = role.clone();
@@ -162,7 +162,8 @@ impl TermManager {
         }
     }
 
-    /// Returns true if this process has not joined any term yet, in which case it cannot enter minority mode.
+    /// Returns true if this process has not joined any term yet. In that case it cannot enter minority mode, in which a
+    /// node without a majority keeps serving the data that is stored only on that node.
     pub(super) fn has_never_joined(&self) -> bool {
         self.sessions.lock().is_none()
     }
@@ -278,8 +279,8 @@ async fn ensure_site(node: &Arc<Node>, member: NodeId) -> Result<()> {
 }
 
 impl TermManager {
-    /// Adds a spare node to the cluster. Returns once its embedded site exists, even if the term changes in the
-    /// meantime.
+    /// Adds a spare node (one started with `--spare`) to the cluster. Returns once its embedded site exists, even if
+    /// the term changes in the meantime.
     pub(super) async fn add_spare_node(&self, address: &str) -> Result<()> {
         let member = self.consensus.invite(address).await?;
         let site_exists =

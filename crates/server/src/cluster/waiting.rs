@@ -1,7 +1,7 @@
-//! The reasons that a node reports to clients and to its log while it is not yet a cluster member.
+//! The messages that tell clients and the log why this node is not yet a cluster member.
 //!
-//! Invariant: each reason names the next step and is logged once. Clients see it before they have authenticated, so it
-//! contains no address of another node.
+//! Invariant: each reason names the operator's next step and is logged once. Clients see it before they have
+//! authenticated, so it contains no address of another node.
 
 use std::time::Duration;
 

@@ -289,7 +289,8 @@ fn detects_server_that_never_syncs() {
 
 #[test]
 fn detects_server_that_replies_before_sync() {
-    // Use a tiny lease and slow syncs, so that the new limit is needed immediately and becomes durable late.
+    // Use slow syncs and a tiny lease (the range of timestamps that one disk write reserves), so that a server needs
+    // its next range immediately but the reservation becomes durable late.
     let schedule = FaultSchedule {
         mean_interval: Duration::from_millis(20),
         min_duration: Duration::ZERO,

@@ -177,8 +177,8 @@ where
     if !open.is_empty() {
         return Err(format!("requests {open:?} have no response {RECOVERY_TIME:?} after healing"));
     }
-    // Request one timestamp at a time, because the random settings may reserve only one value per lease, queue only one
-    // reply per server, and time out after a few syncs.
+    // Request one timestamp at a time, because the random settings may reserve only one value per disk write, queue
+    // only one reply per server, and time out after a few syncs.
     for node in (0..u16::from(NODES)).map(NodeId) {
         let issued_before = service.issued_at(node);
         service.request_timestamp(node);
@@ -200,7 +200,8 @@ pub(crate) fn default_settings() -> Settings {
     }
 }
 
-/// Returns random settings that provoke rare cases, such as exhausted leases and many waiters in one session.
+/// Returns random settings that provoke rare cases, such as a server that exhausts its reserved range of timestamps,
+/// and many waiters in one session.
 pub(crate) fn random_settings(rng: &mut Rng) -> Vec<Settings> {
     let retry = Backoff { initial_delay: Duration::from_millis(20), max_delay: Duration::from_millis(500) };
     let settings = Settings {

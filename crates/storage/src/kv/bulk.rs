@@ -1,7 +1,8 @@
 //! Bulk loads. Sorted writes of new keys are ingested directly as SSTables, bypassing the journal and memtable, which
 //! roughly halves their cost.
 //!
-//! SSTables become visible per site, so a load that spans several sites needs a protocol to be atomic:
+//! Each site has its own LSM tree, and SSTables become visible in one tree at a time. A load that spans several sites
+//! therefore needs a protocol to be atomic:
 //!
 //! 1. An intent record with the load's timestamp and its first and last key on each site is written to the journal and
 //!    synced.
@@ -12,8 +13,8 @@
 //!
 //! After a crash before step 3, the intent record remains. Opening the store then deletes all entries with the load's
 //! timestamp in the recorded ranges ([`recover`], which is idempotent). This exactly undoes the load, because it only
-//! wrote keys without a committed version ([`SiteWriteSet::fresh`], [`SiteWriteSet::bulk_load`]), either under locks or as hidden keys that
-//! no other transaction could write.
+//! wrote keys without a committed version ([`SiteWriteSet::fresh`], [`SiteWriteSet::bulk_load`]). Those keys were
+//! either locked or were generated row IDs that no other transaction could write.
 
 use super::commit::stamped;
 use super::store::{Shared, keyspace_name};

@@ -1,20 +1,20 @@
-//! Group commit. One thread validates, orders and writes all waiting transactions, using one journal write and one
-//! fsync per round (Gray & Reuter, *Transaction Processing*, section 9.4.7; DeWitt et al. 1984).
+//! Group commit. One thread, the *committer*, validates, orders and writes all waiting transactions, using one journal
+//! write and one fsync per round (Gray & Reuter, *Transaction Processing*, section 9.4.7; DeWitt et al. 1984).
 //!
 //! The guarantees depend on the order within a round: validate and assign timestamps → write and fsync → update
 //! fragment sizes and versions → publish the snapshot → record the write history → release locks → respond. A
 //! transaction that acquires a lock therefore sees the previous holder's commit, and an acknowledged commit is durable
 //! and visible.
 //!
-//! The clock is hybrid: wall-clock microseconds, or the last timestamp plus one if the wall clock lags. A lease on
-//! future timestamps is written with the commits, so no timestamp is reused after a crash.
+//! The clock is hybrid: wall-clock microseconds, or the last timestamp plus one if the wall clock lags. An upper bound
+//! on the timestamps issued (the clock *lease*) is written with the commits, so no timestamp is reused after a crash.
 //!
 //! Two-phase commit uses the same rounds. A prepare adds its record to the batch, publishes nothing and keeps its
 //! locks. Finishing a prepared transaction removes the record and, for a commit, applies its writes in the same batch.
 //!
-//! Because one thread sees all requests in order, the first request of a new epoch fences all older epochs. The epoch
-//! is written and synced in the same batch. Once the round is published, open transactions of older epochs lose their
-//! locks.
+//! Each request carries an *epoch*, which increases when the cluster's coordinator changes. Because one thread sees all
+//! requests in order, the first request of a new epoch fences all older epochs. The epoch is written and synced in the
+//! same batch. Once the round is published, open transactions of older epochs lose their locks.
 
 use super::bulk;
 use super::error::{lsm_error, panic_text};
@@ -64,7 +64,8 @@ struct Round {
     accepted: Vec<(u64, Request)>,
     /// The transactions that this round prepares.
     prepared: Vec<Arc<str>>,
-    /// The prepared transactions that this round finishes, with the piece counts of their records.
+    /// The prepared transactions that this round finishes, each with the number of pieces in which its prepare record
+    /// is stored.
     finished: Vec<(Arc<str>, u32)>,
 }
 

@@ -15,12 +15,13 @@
 //! implicit locks on inserted rows. A transaction that needs a key in another's run first makes that lock explicit on
 //! behalf of the run's owner, and then waits as usual.
 //!
-//! `implicit` is held shared from checking the runs until joining the queue, and exclusively while a new run is
-//! compared with all queues. Of two conflicting owners, one therefore always sees the other. If even runs use too much
-//! memory, locks are escalated to [`ranges`].
+//! The `implicit` read-write lock guards the runs. A lock request holds it shared from checking the runs until joining
+//! the key's queue. A new run holds it exclusively while its keys are compared with all queues. Of two conflicting
+//! owners, one therefore always sees the other. If even runs use too much memory, locks are escalated to [`ranges`].
 //!
-//! When a new epoch begins ([`LockTable::admit`]), transactions of older epochs can no longer commit. Their locks are
-//! immediately passed to the waiters, and they cannot acquire new ones. *Prepared* transactions keep their locks.
+//! A new epoch begins when the cluster's coordinator changes ([`LockTable::admit`]). Transactions of older epochs can
+//! then no longer commit. Their locks are immediately passed to the waiters, and they cannot acquire new ones.
+//! *Prepared* transactions keep their locks.
 
 mod queue;
 mod ranges;
@@ -328,8 +329,9 @@ impl LockOwner {
         }
     }
 
-    /// Counts `keys` more locks in `space` and returns true if they should be recorded as a range. A few rows of
-    /// another table do not justify blocking all keys between them.
+    /// Counts `keys` more locks in `space` and returns true if they should be recorded as a range. Even after
+    /// escalation, a lock space uses a range only above a threshold: locking a few rows of another table does not
+    /// justify blocking all keys between them.
     fn uses_range(&self, space: u64, keys: usize) -> bool {
         const RANGE_THRESHOLD: usize = 1000;
         self.escalated.load(Ordering::Relaxed)

@@ -19,8 +19,8 @@ pub struct StoreOptions {
     /// The memory limit for the writes and locks of all prepared transactions, in bytes. Further prepares fail above
     /// it.
     pub prepared_bytes: usize,
-    /// The number of new keys on one site from which they are ingested as SSTables. Below it, the two extra syncs and
-    /// the SSTable cost more than they save.
+    /// The minimum number of new keys that a transaction must write to one site for them to be ingested as SSTables.
+    /// For fewer keys, the two extra syncs and the SSTable cost more than they save.
     pub bulk_keys: usize,
     /// The maximum size of the writes in one commit round, in bytes. Further commits wait for the next round.
     pub group_bytes: usize,

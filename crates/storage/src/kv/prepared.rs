@@ -2,10 +2,12 @@
 //! after a crash.
 //!
 //! Invariants:
-//! * The contents of [`PreparedSet`] match what [`super::record`] has on disk, or will have after the current round.
+//! * The contents of [`PreparedSet`] match what [`super::record`] has on disk, or will have after the current group
+//!   commit.
 //! * The commit of a prepared transaction cannot be rejected. It has been validated, it holds its locks, its read set
 //!   is protected ([`super::reads`]), and disk space is reserved for it.
-//! * A prepared transaction outlives its epoch, and the next coordinator resolves it.
+//! * A prepared transaction survives a change of the cluster's coordinator (a new epoch), and the next coordinator
+//!   resolves it.
 
 use super::locks::LockOwner;
 use super::reads::ReadSet;
@@ -27,7 +29,7 @@ pub(crate) struct Prepared {
     pub(crate) locks: Arc<LockOwner>,
     /// The memory that it used when it was prepared, in bytes.
     pub(crate) bytes: usize,
-    /// The number of pieces in its record, excluding the last.
+    /// The number of pieces in which its durable record is stored, excluding the last piece.
     pub(crate) pieces: u32,
 }
 

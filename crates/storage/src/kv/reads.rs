@@ -18,9 +18,10 @@
 //!
 //! A **prepared** transaction T is validated when it is prepared, and commits later at a time t that its coordinator
 //! chooses. The claim still holds, because no commit in (s, t) wrote anything that T read. Validation ensures this up
-//! to the prepare. After that, any such commit fails with 40001, regardless of its isolation level. It cannot be the
-//! commit of another prepared transaction P, which could not be rejected, because the later prepare of T and P would
-//! have failed. T's read set is part of its durable record, so this also holds after a crash.
+//! to the prepare. After that, any such commit fails with 40001, regardless of its isolation level. The commit of
+//! another prepared transaction P cannot be rejected, but it cannot conflict with T either: if P wrote something that T
+//! read, whichever of the two was prepared later would have failed. T's read set is part of its durable record, so this
+//! also holds after a crash.
 //!
 //! The read set may be coarser than the actual reads, because a memory limit replaces many ranges with the whole site.
 //! This can only cause additional aborts. When the bounded [`History`] evicts old commits, transactions that would need
@@ -33,8 +34,8 @@ use fjall::Slice;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Bound;
 
-/// The number of keys (and below, of ranges) that a transaction may record for one site before it is treated as having
-/// read the whole site.
+/// The number of keys that a transaction may record for one site before it is treated as having read the whole site.
+/// `MAX_RANGES` is the same limit for ranges.
 const MAX_KEYS: usize = 100_000;
 const MAX_RANGES: usize = 1_000;
 

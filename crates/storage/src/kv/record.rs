@@ -52,7 +52,7 @@ mod tag {
     pub(super) const LOCK_SHARED: u8 = 7;
     /// An exclusive lock on `key` in the lock space with this number.
     pub(super) const LOCK_EXCLUSIVE: u8 = 8;
-    /// Like `LOCK_EXCLUSIVE`, held as part of a run.
+    /// Like `LOCK_EXCLUSIVE`, held as part of a run (a sorted list of keys that a bulk load locks together).
     pub(super) const LOCK_RUN: u8 = 9;
     /// The end of the record. The number is the prepare time, and `payload` is the number of preceding pieces.
     pub(super) const END: u8 = 10;

@@ -1,4 +1,4 @@
-//! Requests to the committer, and the queue in which they wait.
+//! Requests to the committer (the thread that performs all commits), and the queue in which they wait.
 //!
 //! Invariant: each request gets exactly one reply. The reply is `Ok` only once the request's effects are visible and,
 //! unless it is an asynchronous commit, durable. The transaction's locks are released before the reply, except after a
@@ -21,7 +21,8 @@ pub(crate) enum Task {
     Prepare(Arc<str>),
     /// Commits or rolls back the prepared transaction with this name.
     Finish { name: Arc<str>, commit: bool },
-    /// Begins the epoch of the request's `locks`. No transaction is involved.
+    /// Begins the epoch of the request's `locks`, which fences the transactions of earlier cluster coordinators. No
+    /// transaction is involved.
     BeginEpoch,
 }
 
@@ -78,7 +79,8 @@ impl Shared {
                 .indeterminate()
         };
         if self.options.virtual_time {
-            // Virtual time only waits for tokio's own threads, so block on one of them.
+            // Tokio's paused clock advances whenever the runtime is idle, unless one of its blocking threads is busy.
+            // Wait on such a thread, so that virtual time stands still while the committer works.
             let receiver = tokio::task::spawn_blocking(|| receiver.blocking_recv());
             return receiver.await.ok().and_then(|receiver| receiver.ok()).unwrap_or_else(|| Err(stopped()));
         }

@@ -21,7 +21,8 @@ pub struct Scan {
     base: fjall::Iter,
     reverse: bool,
     own_writes: Option<Peekable<Merge>>,
-    /// A committed entry that was read ahead, while the transaction's own earlier keys are returned.
+    /// A committed entry that was read ahead. It is held here while the transaction's own writes with earlier keys are
+    /// returned.
     lookahead: Option<(Slice, Slice)>,
     base_ended: bool,
 }

@@ -1,8 +1,8 @@
 //! Approximate fragment sizes, for the optimizer.
 //!
 //! Invariants:
-//! - The counts track commits exactly while the process runs. A crash loses only the changes since they were last
-//!   saved, which happens with the clock lease about once a second.
+//! - The counts track commits exactly while the process runs. A crash loses only the changes since the counts were last
+//!   saved. They are saved about once a second, together with the store's clock.
 //! - `last_commit` is the timestamp of the last commit that wrote to the fragment, and starts at the time that the
 //!   store was opened. It therefore grows with every such commit and never repeats.
 //! - `last_commit` is set *before* the commit is published. If a reader takes a snapshot and then finds `last_commit`

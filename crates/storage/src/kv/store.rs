@@ -45,9 +45,9 @@ const FORMAT: &str = "atoll-storage 1\n";
 /// The number of retries, and the delay between them, when the data directory is locked.
 const LOCK_RETRIES: usize = 10;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(30);
-/// The key of the clock lease in the metadata keyspace.
+/// The metadata key of the clock lease, an upper bound on the timestamps that have been issued.
 pub(crate) const CLOCK_KEY: &[u8] = b"clock";
-/// The key of the latest epoch in the metadata keyspace.
+/// The metadata key of the latest epoch. A new epoch begins when the cluster's coordinator changes.
 pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
 
 /// The number of keys that a purge deletes per commit.

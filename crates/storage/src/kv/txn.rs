@@ -44,8 +44,8 @@ pub struct TxnOptions {
     pub read_only: bool,
     /// True if a commit waits until it is durable.
     pub synchronous_commit: bool,
-    /// The coordinator's epoch ([`Store::admit`](super::Store::admit)), or 0 for local transactions, which are never
-    /// fenced.
+    /// The epoch of the cluster coordinator under which the transaction runs. The transaction is fenced when a newer
+    /// epoch begins ([`Store::admit`](super::Store::admit)). 0 for local transactions, which are never fenced.
     pub epoch: u64,
 }
 
@@ -447,8 +447,8 @@ impl Txn {
 
     /// Runs the first phase of two-phase commit. On return the writes and locks are durable under `name` until
     /// [`Store::finish`](super::Store::finish), which is guaranteed to be able to commit them. A serializable
-    /// transaction is validated even if it has only read, because it may have written elsewhere. Nothing is recorded
-    /// for any other transaction without writes or locks.
+    /// transaction is validated even if it has only read, because it may have written at another participant. At other
+    /// isolation levels, nothing is recorded for a transaction without writes or locks.
     ///
     /// # Errors
     /// As `commit`. `InvalidParameterValue` if the name is empty, longer than 200 bytes or contains a zero byte.
@@ -546,7 +546,7 @@ impl Drop for Txn {
         if self.options.isolation == Isolation::Serializable && !self.options.read_only {
             self.shared.serializable.fetch_sub(1, Ordering::SeqCst);
         }
-        // The request of a commit in progress keeps the locks and releases them when it is published. A prepared
-        // transaction also keeps its locks.
+        // Do not release the locks explicitly. If a commit is in progress, its request shares the lock owner and
+        // releases the locks when the commit is published. A prepared transaction also keeps its locks.
     }
 }

@@ -3,9 +3,9 @@
 //! Invariant: `rollback_to` restores the state at the time that the savepoint was created. An undo log is maintained
 //! only while a savepoint exists, so other transactions pay nothing for it.
 //!
-//! Once a transaction has used an eighth of its memory limit, its new keys go to a bulk-load buffer ([`BulkLoadBuffer`]), which
-//! spills to disk whenever it reaches a quarter of the limit. Changes to committed keys stay in memory because they
-//! must be committed in one batch.
+//! Once a transaction has used an eighth of its memory limit, its new keys go to a bulk-load buffer
+//! ([`BulkLoadBuffer`]), which spills to disk whenever it reaches a quarter of the limit. Changes to committed keys
+//! stay in memory because they must be committed in one batch.
 
 use super::error::io_error;
 use super::load::BulkLoadBuffer;

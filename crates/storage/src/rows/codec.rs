@@ -19,7 +19,7 @@ const ROW_KEY_IN_PAYLOAD: [u8; 2] = [0xff; 2];
 /// Encoder and decoder for one table's rows, keys and index entries.
 pub struct TableCodec {
     pub(crate) table: Arc<Table>,
-    /// Slot and type of each live column.
+    /// Slot (the column ID, which is the column's index in a stored row) and type of each live column.
     pub(crate) slots: Vec<(u16, SqlType)>,
     /// Position and type of each key column.
     pub(crate) key: Vec<(usize, SqlType)>,

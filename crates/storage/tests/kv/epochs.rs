@@ -1,4 +1,5 @@
-//! Tests for epoch fencing: a former coordinator can no longer change the store.
+//! Tests for epoch fencing. Each new cluster coordinator begins a new epoch, after which a former coordinator can no
+//! longer change the store.
 
 use super::{TestResult, WAIT, open, read_number};
 use atoll_model::{ErrorKind, Outcome, Result};

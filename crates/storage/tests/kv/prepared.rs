@@ -410,7 +410,8 @@ async fn prevents_write_skew_between_prepared_transactions() -> TestResult {
         txn.put(&space, write, b"")?;
         Ok(txn)
     };
-    // Even a one-way dependency is rejected, in either prepare order, because the commit order is not known yet.
+    // A read-write dependency in only one direction is rejected too, whichever transaction is prepared first, because
+    // the commit order is not known yet.
     for (first, second) in [((b"x", b"y"), (b"y", b"x")), ((b"p", b"q"), (b"z", b"p")), ((b"z", b"p"), (b"p", b"q"))] {
         let (a, b) = (begin_read_write(first.0, first.1)?, begin_read_write(second.0, second.1)?);
         a.prepare("a").await?;

@@ -45,8 +45,9 @@ impl Check {
     }
 }
 
-/// Runs the checks in order. If `part` is given, runs that part's checks and all earlier ones, which it may depend on.
-/// The earlier checks are shown only if they fail. Returns true if no check failed.
+/// Runs the checks in order. A check belongs to the part that its title names before the colon. If `part` is given,
+/// runs that part's checks and all earlier checks, which the part may depend on. The earlier checks are shown only if
+/// they fail. Returns true if no check failed.
 pub(super) async fn run(folder: &Folder, server: SocketAddr, part: Option<&str>) -> Result<bool> {
     let mut checks = parse_checks(&folder.read(Path::new("checks.http"))?)?;
     let is_selected = |check: &Check| part.is_none_or(|part| check.part() == part);

@@ -96,8 +96,8 @@ fn statements(file: &str, text: &str) -> Result<Vec<Statement>> {
     Ok(parsed)
 }
 
-/// Returns the reason why a statement is not allowed in an application file, whose statements are applied separately
-/// and recorded.
+/// Returns the reason why a statement is not allowed in an application file, or `None` if it is allowed. The
+/// restrictions exist because each statement of a file is applied separately and its text is stored in the database.
 fn disallowed_reason(sql: &str) -> Option<&'static str> {
     let first = sql.split_whitespace().next()?.to_ascii_uppercase();
     let lower = sql.to_ascii_lowercase();
@@ -205,7 +205,8 @@ pub(super) async fn apply(
         .await?;
     redirect_sites(client, redirects).await?;
     let mut changes = Changes::default();
-    // Run a second pass to recreate objects that a new statement dropped as dependents.
+    // If anything changed, run a second pass. A new statement may have dropped dependent objects, which must be
+    // recreated.
     if apply_pass(client, files, placement, &mut changes).await? {
         apply_pass(client, files, placement, &mut changes).await?;
     }

@@ -118,7 +118,7 @@ impl Folder {
     /// Writes a state file that only its owner may read. Call [`Folder::prepare`] first.
     pub fn write_private(&self, file: &str, text: &str) -> Result<()> {
         let path = self.state_path(file);
-        // The mode applies only to a new file.
+        // Remove any existing file, because the permission mode is applied only when a file is created.
         let _ = fs::remove_file(&path);
         let created = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
         created
@@ -190,8 +190,8 @@ pub fn url(config: &ServeConfig) -> String {
     format!("postgres://atoll@{}/atoll", config.sql_addr)
 }
 
-/// Returns the connection string for these commands. It may contain the server's password, so it must never be
-/// displayed.
+/// Returns the connection string that the application commands (`atoll up` and others) use. It may contain the server's
+/// password, so it must never be displayed.
 pub fn connection_string(config: &ServeConfig) -> String {
     let file = config.password_file.as_ref().filter(|_| env::var_os("PGPASSWORD").is_none());
     let password = file.and_then(|file| password::parse_password_file(&fs::read(file).ok()?).ok());

@@ -42,7 +42,7 @@ pub(super) async fn ensure_running(folder: &Folder, config: ServeConfig) -> Resu
         }
         return Ok((wait_for_connection(folder, &running, None).await?, running));
     }
-    // Otherwise another process listening on these addresses would be mistaken for this server.
+    // Check that the addresses are free. Otherwise another process listening on them would be mistaken for this server.
     for address in config.http_addr.all().iter().chain([&config.sql_addr]) {
         wait_until_address_free(*address).await?;
     }
@@ -53,7 +53,7 @@ pub(super) async fn ensure_running(folder: &Folder, config: ServeConfig) -> Resu
     let errors = output.try_clone().map_err(|e| file(log, e))?;
     let program = std::env::current_exe().map_err(|e| file("atoll".into(), e))?;
     let mut command = Command::new(program);
-    // `ATOLL_*` variables would override the file, and are meant for another server.
+    // Remove the `ATOLL_*` variables. They are meant for another server, and would override the configuration file.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ATOLL_")) {
         command.env_remove(name);
     }

@@ -1,7 +1,7 @@
 //! Expands `${NAME}` in the values of `atoll.toml`, from the environment or `.env`.
 //!
-//! Invariants: expansion follows parsing, and its result is neither parsed as TOML nor expanded again, so a variable
-//! cannot add a key. No error contains a variable's value, which may be a secret.
+//! Invariants: variables are expanded after the file is parsed, and the result is neither parsed as TOML nor expanded
+//! again, so a variable cannot add a key. No error contains a variable's value, which may be a secret.
 
 use std::collections::BTreeMap;
 use std::path::Path;

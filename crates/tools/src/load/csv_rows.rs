@@ -23,7 +23,7 @@ pub struct CsvRows {
     converts_all: bool,
     /// The number of rows that remain to be examined for warnings.
     remaining_samples: usize,
-    /// The first line that has blanks after its delimiters.
+    /// The first line that has blanks after its delimiters, if one was seen.
     padded_line: Option<u64>,
     point_check: PointCheck,
 }
@@ -56,7 +56,7 @@ impl CsvRows {
             out.extend_from_slice(row);
         }
         if out[start..] == *b"\\." {
-            // Servers before PostgreSQL 18 would treat it as the end-of-data marker.
+            // Servers before PostgreSQL 18 would treat this line as the end-of-data marker.
             return Err(BadRow::malformed("a line that is only \\. ends a COPY; quote it"));
         }
         Ok(())
@@ -75,7 +75,8 @@ impl CsvRows {
         if !self.rules.trim && self.padded_line.is_none() && self.is_padded(row) {
             self.padded_line = Some(line);
         }
-        // Spreadsheets write semicolons where the decimal separator is a comma.
+        // Check for ambiguous points only in semicolon-delimited files. Spreadsheets use that delimiter in locales
+        // whose decimal separator is a comma, where a point may group thousands.
         if self.layout.delimiter != b';' || !self.rules.numbers.is_default() {
             return;
         }
@@ -146,7 +147,7 @@ impl CsvRows {
             let field = if self.rules.trim { field.trim_ascii() } else { field };
             let kind = self.kinds.get(i).copied().unwrap_or(Kind::Text);
             let needs_no_rules = kind == Kind::Text || field == self.rules.null.as_bytes();
-            // The server rejects a field that is not UTF-8.
+            // Pass a field that is not UTF-8 through unchanged. The server rejects it.
             let text = if needs_no_rules { None } else { std::str::from_utf8(unquote(field)).ok() };
             let replacement = match text {
                 Some(text) => self.rules.replacement(kind, &column.data_type, text)?,
@@ -175,7 +176,8 @@ impl CsvRows {
         }
     }
 
-    /// Checks the quotes and the number of fields. The server cannot, because it does not see skipped fields.
+    /// Checks the quotes and the number of fields. The server cannot check them, because skipped fields are not sent to
+    /// it.
     fn check_structure(&self, row: &[u8]) -> Result<(), BadRow> {
         if !memchr_iter(b'"', row).count().is_multiple_of(2) {
             return Err(BadRow::malformed("unterminated CSV quoted field"));

@@ -64,7 +64,7 @@ impl AmbiguousDate {
     }
 }
 
-/// Finds the date columns of a file that may not be in month-first order. The default checks no column.
+/// Finds the date columns of a file that may not be in month-first order. `DateCheck::default()` checks no column.
 #[derive(Default)]
 pub struct DateCheck {
     delimiter: u8,

@@ -1,6 +1,6 @@
 //! Loads a directory that has one or more files for each table.
 //!
-//! Invariant: a table is loaded after the tables that it references.
+//! Invariant: a table is loaded after the tables that its foreign keys reference.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

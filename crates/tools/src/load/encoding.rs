@@ -23,8 +23,8 @@ pub fn parse_label(label: &str) -> Result<&'static Encoding, String> {
 
 /// Returns the encoding of a file that starts with `head`, if it is certain.
 ///
-/// Without a byte order mark, a file is UTF-16 if each code unit of its first line is a Latin-1 character. In any
-/// other encoding every second character would be NUL.
+/// Without a byte order mark, a file is taken to be UTF-16 if each 16-bit code unit of its first line is a Latin-1
+/// character. Read in any other encoding, such a line would have NUL as every second character.
 pub fn detect(head: &[u8]) -> Option<&'static Encoding> {
     let is_latin = |unit: fn([u8; 2]) -> u16| {
         let units = head.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
@@ -169,7 +169,7 @@ mod tests {
         for label in ["windows-1252", "cp1252", "WIN1252", "latin1"] {
             assert_eq!(decode(b"Zo\xeb \x80", label), ("Zoë €".to_owned(), String::new()), "{label}");
         }
-        // The odd prefix puts the chunk boundaries within characters.
+        // The one-byte prefix makes the chunk boundaries fall within the two-byte characters.
         let long = [b"a".to_vec(), b"\x93\xfa".repeat(70_000)].concat();
         assert!(decode(&long, "shift_jis") == (format!("a{}", "日".repeat(70_000)), String::new()));
         assert!(parse_label("klingon").is_err() && parse_label("iso-2022-kr").is_err());

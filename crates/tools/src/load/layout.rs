@@ -60,7 +60,8 @@ pub struct Layout {
     max_unnamed: usize,
     /// The number of delimiters after the last field of each line.
     trailing: usize,
-    /// True if a line without values cannot be a row, because one of its columns is NOT NULL.
+    /// True if a line without values cannot be a row, because one of the loaded columns is NOT NULL. Such a line is
+    /// skipped.
     needs_values: bool,
 }
 
@@ -76,7 +77,8 @@ impl Layout {
         let delimiter = options.delimiter.unwrap_or(delimiter);
         let (mut columns, mut loaded, mut skipped) = (Vec::new(), Vec::new(), Vec::new());
         for name in &names {
-            // `_id` is an extra column if the file also has `id`.
+            // A loose match does not count if another field has the column's name. For example, `_id` is an extra
+            // column if the file also has `id`.
             let position = find_column(table, name)
                 .filter(|&i| table[i].is_named(name) || !names.iter().any(|other| table[i].is_named(other)));
             loaded.push(position.is_some());
@@ -193,7 +195,8 @@ fn read_header(header: &[u8], table: &[TableColumn], fixed_delimiter: Option<u8>
         parsed_headers.push((match_count == candidate.names.len(), match_count, candidate));
     }
     let full_matches = parsed_headers.iter().filter(|(is_full_match, ..)| *is_full_match).count();
-    // Prefer the comma if it matches the table, even if column names contain other delimiters.
+    // Several matching delimiters are ambiguous, unless the comma (the first candidate) is one of them. The comma is
+    // preferred even if column names contain other delimiters.
     if full_matches > 1 && parsed_headers.first().is_some_and(|(is_full_match, ..)| !is_full_match) {
         return Err("the header matches the table with more than one delimiter; specify one with --delimiter".into());
     }

@@ -90,7 +90,8 @@ impl NumberFormat {
             return NumberConversion::Unchanged;
         }
         let Some(number) = self.parse(text) else {
-            // The server would misread the point as a decimal point.
+            // If the file uses decimal commas, reject text with a point, which the server would misread as a decimal
+            // point.
             let is_misleading = self.decimal_char() == ',' && text.contains('.');
             return if is_misleading { NumberConversion::Invalid } else { NumberConversion::Unchanged };
         };

@@ -3,8 +3,9 @@
 //! A COPY loads all of its rows or none. A rejected batch is split, at the line that the server reports or else in the
 //! middle, until each bad row is isolated.
 //!
-//! Invariant: every submitted row is loaded, passed to the reject sink, or in a batch at or after [`Outcome::resume_line`].
-//! No row is dropped silently. Memory is bounded by `jobs` active batches and as many queued ones.
+//! Invariant: every submitted row is loaded, passed to the reject sink, or in a batch at or after
+//! [`Outcome::resume_line`]. No row is dropped silently. Memory is bounded by `jobs` active batches and as many queued
+//! ones.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -367,7 +368,8 @@ impl Shared {
         (self.rejects)(&reject).map_err(LoadError::Sink)
     }
 
-    /// Runs one COPY. The inner error was caused by a row, and the outer one stops the load.
+    /// Runs one COPY. The inner `Result` holds an error that a row caused. The outer `Result` holds an error that stops
+    /// the load.
     async fn copy(
         &self,
         client: &mut Client,
@@ -429,8 +431,8 @@ fn is_row_error(error: &ClientError) -> bool {
     e.code.starts_with("22") || e.code.starts_with("23") || e.code == "54000" || (e.code == "0A000" && names_column())
 }
 
-/// Returns the 0-based row named in an error's context (`COPY t, line 5, column a: ...`). This is only a hint, and a
-/// wrong one costs an extra statement.
+/// Returns the 0-based row named in an error's context (`COPY t, line 5, column a: ...`). The row is only a hint for
+/// where to split the batch, and a wrong hint costs an extra statement.
 fn row_in_error_context(error: &ClientError) -> Option<usize> {
     let ClientError::Server(error) = error else {
         return None;

@@ -65,7 +65,8 @@ impl Converter {
             Self::Csv(rows) => (rows.layout.skipped.iter().map(quote).collect(), rows.warnings()),
             Self::Json(rows) => (rows.skipped.iter().map(quote).collect(), Vec::new()),
         };
-        // The list reveals a misspelled name, whose column would otherwise stay empty unnoticed.
+        // Listing the skipped fields reveals a misspelled name. Otherwise the intended column would stay empty
+        // unnoticed.
         let skipped = (!skipped.is_empty()).then(|| format!("skipped extra columns: {}", skipped.join(", ")));
         skipped.into_iter().chain(others).collect()
     }
@@ -323,7 +324,8 @@ fn read_csv_layout(
     *first = next(&|record: &[u8]| layout.row(record).is_some())?;
     if let Some((_, row)) = first {
         let is_specified = delimiter.is_some() || (header.is_some() && args.columns.is_empty());
-        // If rejected rows are allowed, this may just be a bad row.
+        // Suggest another delimiter only if no rejected rows are allowed. Otherwise a first row without the delimiter
+        // may just be a bad row.
         if let Some(other) = layout.suggest_delimiter(row).filter(|_| !is_specified && args.max_errors == 0) {
             let n = layout.loaded.len();
             return Err(format!("the first row has no comma, but {n} columns are expected; try --delimiter '{other}'"));

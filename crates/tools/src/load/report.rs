@@ -9,7 +9,7 @@ use super::pipeline::{LineRange, RowsOutcome};
 pub struct LoadReport {
     /// The line ranges in file order. Adjacent ranges are merged if they have the same outcome, unless it is unknown.
     ranges: Vec<LineRange>,
-    /// The line from which on nothing was loaded, and at which the load can resume.
+    /// The line at which the load can resume. No row at or after it was loaded.
     resume_line: Option<u64>,
     /// The unit of positions: `line`, or `object` for a JSON array.
     unit: &'static str,

@@ -50,7 +50,7 @@ pub fn open(path: &Path, encoding: Option<&'static Encoding>, count: Arc<AtomicU
 /// Normalizes the encoding and line endings of an uncompressed input.
 fn read(bytes: Input, encoding: Option<&'static Encoding>) -> io::Result<Text> {
     let (head, bytes) = peek(bytes)?;
-    // UTF-8 needs no decoder: a malformed sequence rejects only its row.
+    // UTF-8 needs no decoder. A malformed sequence then causes only the row that contains it to be rejected.
     let text: Input = match detect(&head).or(encoding) {
         Some(encoding) if encoding != UTF_8 => {
             check_plausible(&head, encoding)?;

@@ -5,7 +5,8 @@
 use super::encoding;
 use super::numbers::{self, NumberConversion, NumberFormat};
 
-/// Common placeholders for a missing value. None is a valid number, boolean, date, time, UUID, address or array.
+/// Common placeholders for a missing value. None of them is a valid number, boolean, date, time, UUID, address or
+/// array.
 const PLACEHOLDERS: [&str; 11] = ["", "-", "?", ".", "\\N", "NA", "N/A", "#N/A", "NULL", "None", "nil"];
 
 /// The start of the server's message for a malformed value. The type and the quoted value follow.
@@ -129,7 +130,7 @@ pub fn hint(reason: &str) -> Option<String> {
     match Kind::of(data_type) {
         Kind::Integer => numbers::hint(value, true),
         Kind::Decimal => numbers::hint(value, false),
-        // Dates and booleans may have blanks around them.
+        // Suggest `--trim` only for types that reject surrounding blanks. Dates and booleans accept them.
         _ => trim.filter(|_| matches!(data_type, "uuid" | "inet")),
     }
 }

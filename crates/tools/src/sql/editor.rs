@@ -170,7 +170,7 @@ fn history_file() -> Option<PathBuf> {
         .or_else(|| env_path("HOME", ".local/state/atoll/history"))
 }
 
-/// Fetches the table and column names for completion. A server error only disables their completion.
+/// Fetches the table and column names for completion. If the server rejects the query, returns no names.
 async fn names(shell: &mut Shell) -> Result<Vec<String>, ShellError> {
     let sql = format!(
         "SELECT table_name, column_name FROM information_schema.columns \

@@ -144,7 +144,8 @@ impl Splitter {
         self.parens = 0;
     }
 
-    /// Returns the final statement without a semicolon at the end of the input, unless only comments remain.
+    /// At the end of the input, returns the last statement if it has no terminating semicolon. Returns `None` if only
+    /// comments remain.
     pub fn finish(&mut self) -> Option<Piece> {
         let text = std::mem::take(&mut self.text);
         self.clear();

@@ -1,7 +1,8 @@
 //! Classifies failed S3 requests and converts them to Atoll's errors.
 //!
-//! Invariant: only `NoSuchKey` means that an object is missing, and only a short object is an `Io` error. Callers
-//! report these two as lost data, so a missing bucket or a network fault must never be mistaken for them.
+//! Invariant: only `NoSuchKey` means that an object is missing, and only an object that is shorter than the requested
+//! range is an `Io` error. Callers report these two as lost data, so a missing bucket or a network fault must never be
+//! mistaken for them.
 
 use atoll_model::{Error, ErrorKind};
 use hyper::StatusCode;

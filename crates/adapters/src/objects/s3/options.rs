@@ -80,7 +80,7 @@ impl Options {
             utf8_percent_encode(&prefix, KEY_ESCAPES)
         ));
         let mut objects_url = base_url(&objects);
-        // Remove only the separator. Any other slash is part of the keys.
+        // Remove only the trailing slash that separates the prefix from the name. Any other slash is part of the keys.
         objects_url.pop();
 
         let credentials = match option("metadata_endpoint") {

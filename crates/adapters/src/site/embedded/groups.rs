@@ -1,4 +1,5 @@
-//! The restore count of a store, which replica group drivers use to detect stale members.
+//! The restore count of a store: the number of times that its replica group members were marked stale because the store
+//! was restored from a backup. Replica groups use it to detect stale members.
 //!
 //! Invariant: the count only grows, so a member that recorded an earlier count stays stale until it is rebuilt.
 

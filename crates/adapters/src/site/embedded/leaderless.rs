@@ -1,7 +1,7 @@
 //! Exposes the embedded replicas of leaderless tables to the tasks that synchronize them.
 //!
-//! Invariant: no operation here is tied to an epoch, so synchronization continues when the coordinator changes or there
-//! is none.
+//! Invariant: no operation here is tied to a coordinator's epoch, so synchronization continues when the coordinator
+//! changes or there is none.
 
 use super::EmbeddedEngine;
 use atoll_macros::dyn_async;
@@ -24,7 +24,12 @@ const STALE_MARK_KEY: &[u8] = b"leaderless-stale-mark";
 pub(super) fn stored_stale_mark(store: &Store, meta: &Space) -> Result<u64> {
     let txn = store.begin(TxnOptions { read_only: true, ..TxnOptions::default() });
     let Some(stored) = txn.get(meta, STALE_MARK_KEY)? else { return Ok(0) };
-    let corrupted = |_| Error::new(ErrorKind::DataCorrupted, "stale mark of leaderless replicas is corrupted");
+    let corrupted = |_| {
+        Error::new(
+            ErrorKind::DataCorrupted,
+            "stored timestamp at which the leaderless replicas were marked stale is corrupted",
+        )
+    };
     <[u8; 8]>::try_from(stored.payload()).map(u64::from_be_bytes).map_err(corrupted)
 }
 

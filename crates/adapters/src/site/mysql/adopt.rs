@@ -1,5 +1,5 @@
-//! Operations on adopted tables: checking them against their definition, finding rows outside the fragment, and
-//! TRUNCATE.
+//! Operations on adopted tables, which are existing MySQL tables used as replicas: checking them against their
+//! definition, finding rows outside the fragment, and TRUNCATE.
 //!
 //! Invariant: inspecting a table takes no locks and writes nothing.
 

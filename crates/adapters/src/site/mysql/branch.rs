@@ -64,7 +64,7 @@ pub(super) struct BranchInner {
     state: Mutex<State<SiteConnection, ReadState>>,
     /// Held while a server transaction is started or ended, so that the branch has only one.
     transaction_lock: tokio::sync::Mutex<()>,
-    /// The value locks held.
+    /// The locks held on values of unique indexes that span fragments.
     pub(super) value_locks: ValueLocks,
     /// The rows that the current statement has read, under `ReadCommitted`.
     pub(super) read_set: Mutex<ReadSet>,
@@ -452,7 +452,8 @@ impl Branch for MysqlBranch {
 
     async fn prepare(&self, name: &PreparedName) -> Result<()> {
         let inner = &self.0;
-        // Prepare even if the branch has only locked or read, because its locks must be held until the end.
+        // Prepare even if the branch has only locked or read, because its locks must be held until the distributed
+        // transaction ends.
         let Some(conn) = inner.take_for_commit(true).await? else { return Ok(()) };
         let TransactionKind::Xa(xid) = &conn.kind else {
             return Err(Error::internal("cannot prepare a transaction that is not an XA transaction"));

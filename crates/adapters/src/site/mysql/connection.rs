@@ -20,7 +20,8 @@ pub(super) type Pool = pool::Pool<Connector>;
 /// A connection borrowed from the pool. Dropping it returns it.
 pub(super) type Lease = pool::Lease<Connector>;
 
-/// Returns the prefix of the named locks that mark an incarnation's connections. The connection id is appended to it.
+/// Returns the prefix of the named locks (`GET_LOCK`) that identify the connections of a node incarnation. The
+/// connection id is appended to it.
 pub(super) fn owner_lock_prefix(incarnation_marker: &str) -> String {
     format!("{incarnation_marker}/")
 }

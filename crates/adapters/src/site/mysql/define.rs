@@ -3,19 +3,19 @@
 //! The server runs DDL immediately, on a separate connection, and does not undo it when the transaction rolls back.
 //! Therefore:
 //!
-//! * New tables, columns and indexes are added before the commit. A rollback leaves them behind: an empty table, an
-//!   unused column, or an index that is not registered in `atoll_parts` ([`super::system`]). Leftover tables and
-//!   columns are replaced when their id is used again. Leftover indexes are dropped when the transaction ends or when
-//!   they reject a write ([`super::unique_violation`]).
-//! * Indexes are dropped after the commit. Columns are dropped by the table's next schema change.
-//! * DDL is avoided where possible. A column is named after its id, and is nullable at the site because Atoll checks
+//! - New tables, columns and indexes are added before the commit. A rollback leaves them behind: an empty table, an
+//!   unused column, or an index that is not registered in `atoll_parts`, the system table that lists committed tables
+//!   and indexes ([`super::system`]). Leftover tables and columns are replaced when their id is used again. Leftover
+//!   indexes are dropped when the transaction ends or when they reject a write ([`super::unique_violation`]).
+//! - Indexes are dropped after the commit. Columns are dropped by the table's next schema change.
+//! - DDL is avoided where possible. A column is named after its id, and is nullable at the site because Atoll checks
 //!   NOT NULL itself.
 //!
 //! Keys and indexes are created at the site. Defaults, CHECK constraints, NOT NULL and foreign keys are not: Atoll
 //! evaluates them once for all replicas before it sends a row.
 //!
 //! Invariant: every object that a committed definition needs exists from before that commit until the commit that drops
-//! it. An adopted table is inspected but never altered.
+//! it. An adopted table (one that existed before Atoll used it) is inspected but never altered.
 
 use super::adopt::{self, ExistingColumn};
 use super::begin::MAX_METADATA_LOCK_TIMEOUT_SECONDS;

@@ -1,8 +1,8 @@
-//! Computes replica digests on the server.
+//! Computes replica digests on the MySQL server.
 //!
 //! Invariant: the server computes a digest only if its text form of every column equals Atoll's (see
-//! [`atoll_ports::digest`]). A row that the server cannot convert to text invalidates the digest. In both cases the
-//! caller reads the whole range instead.
+//! [`atoll_ports::digest`]). A row that the server cannot convert to text invalidates the digest. Without a valid
+//! digest from the server, the caller reads the whole range instead.
 
 use super::branch::{BranchInner, ScanMode};
 use super::layout::Layout;

@@ -1,4 +1,5 @@
-//! Lists the tables of a database from the server's catalog, for adopting many at once.
+//! Lists the tables of a database from the server's catalog, so that many can be adopted (used as Atoll tables) at
+//! once.
 //!
 //! Invariant: a table's description is sufficient to adopt it, or states why it cannot be adopted. Views and non-InnoDB
 //! tables are omitted.
@@ -13,7 +14,7 @@ use atoll_ports::site::{SiteColumn, SiteTable};
 use mysql_async::{Row, Value};
 use std::collections::BTreeMap;
 
-/// The `information_schema.COLUMNS` fields that [`declared`] reads. They must come first in the select list.
+/// The `information_schema.COLUMNS` fields that [`parse_declared_type`] reads. They must come first in the select list.
 pub(super) const COLUMN_FIELDS: &str = "COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, CHARACTER_MAXIMUM_LENGTH, NUMERIC_PRECISION, \
      NUMERIC_SCALE, CHARACTER_SET_NAME, IS_NULLABLE, COLLATION_NAME, DATETIME_PRECISION, EXTRA";
 

@@ -2,7 +2,8 @@
 //!
 //! A table that Atoll creates is named `f<fragment id>`, and its columns `c<column id>`. Committed definitions never
 //! reuse ids, so a rename needs no DDL at the site, where it could not be rolled back. Table and column comments record
-//! the user's names. An adopted table keeps its names and is never altered or dropped.
+//! the user's names. An adopted table, which existed before Atoll used it, keeps its names and is never altered or
+//! dropped.
 
 use super::types;
 use crate::site::columns;

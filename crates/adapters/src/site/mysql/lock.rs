@@ -9,9 +9,9 @@
 //! valid. Across fragments, uniqueness depends on value locks.
 //!
 //! The number of value locks is limited ([`locks`]). Beyond the limit, a transaction takes none for an index that the
-//! replica enforces by itself. For any other index it takes the index lock exclusively, which all holders of value
-//! locks share. A bulk load can therefore add a row to a locally enforced index after `find_unique` has found none. The
-//! later insert then fails with 23505.
+//! replica enforces by itself. For any other index it exclusively takes the *index lock*, which covers the whole index
+//! and which all holders of value locks hold in shared mode. A bulk load can therefore add a row to a locally enforced
+//! index after another transaction's `find_unique` has found none. That transaction's insert then fails with 23505.
 //!
 //! Invariant: two transactions that write the same value to an index that spans fragments never run concurrently. Every
 //! statement here looks rows up by their full key, so it locks no other rows.

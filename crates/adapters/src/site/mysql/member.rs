@@ -1,8 +1,8 @@
-//! Checks whether a MySQL or MariaDB server, or an adopted table on it, can be used in a replica group.
+//! Checks whether a MySQL or MariaDB server, or an existing table on it, can be used in a replica group.
 //!
-//! Stopped replication resumes when the server restarts, so a configured source is treated like an active one. MariaDB
-//! shows every user whether replication is running, but shows configured sources only with `REPLICA MONITOR`. MySQL
-//! shows neither without `REPLICATION CLIENT`.
+//! The server must not use its own replication to follow another server. Stopped replication resumes when the server
+//! restarts, so a configured source is treated like an active one. MariaDB shows every user whether replication is
+//! running, but shows configured sources only with `REPLICA MONITOR`. MySQL shows neither without `REPLICATION CLIENT`.
 //!
 //! Invariant: the checks change nothing on the server. Checking a suitable server takes two statements.
 

@@ -1,29 +1,28 @@
 //! MySQL and MariaDB databases as sites: `CREATE SITE … ENGINE mysql OPTIONS (url '…')`.
 //!
-//! | module | responsibility |
-//! |---|---|
-//! | `options` | connection options; passwords do not leave this module |
-//! | `connection`, `site_connection` | connections, and the transactions on them |
-//! | `site`, `branch`, `begin`, `read_set` | the `Site` and `Branch` traits; tracking of the rows that a statement has read |
-//! | `system` | Atoll's system tables at the site: prepared transactions, value locks and replicas |
-//! | `layout`, `define`, `types`, `adopt`, `introspect` | table names, DDL and types; adoption of existing tables |
-//! | `scan`, `lock`, `write`, `unique_violation` | reading, locking, writing, and reporting unique violations |
-//! | `member` | requirements for servers and tables in a replica group |
-//! | `ownership_markers` | ownership markers |
-//! | `digest` | replica digests |
-//! | `query`, `results` | SQL for pushed-down queries, and their results |
-//! | `values` | wire encoding of values |
-//! | `error` | translation of server errors |
+//! - `options`: connection options. Passwords do not leave this module.
+//! - `connection`, `site_connection`: connections, and the transactions on them.
+//! - `site`, `branch`, `begin`, `read_set`: the `Site` and `Branch` traits, and tracking of the rows that a statement
+//!   has read.
+//! - `system`: Atoll's system tables at the site, for prepared transactions, locks on unique values, and replicas.
+//! - `layout`, `define`, `types`, `adopt`, `introspect`: table names, DDL, types, and adoption of existing tables.
+//! - `scan`, `lock`, `write`, `unique_violation`: reading, locking, writing, and reporting unique violations.
+//! - `member`: requirements for servers and tables in a replica group.
+//! - `ownership_markers`: the records that identify which Atoll server is using the site.
+//! - `digest`: replica digests.
+//! - `query`, `results`: SQL for pushed-down queries, and their results.
+//! - `values`: wire encoding of values.
+//! - `error`: translation of server errors.
 //!
 //! Differences from a PostgreSQL site:
 //!
-//! * A transaction that may write is an `XA` transaction from the start, with a generated XID. Preparing it inserts a
+//! - A transaction that may write is an `XA` transaction from the start, with a generated XID. Preparing it inserts a
 //!   row into `atoll_branches` that maps the transaction coordinator's name for the branch to that XID.
-//! * DDL takes effect immediately and cannot be rolled back. Nothing that the committed schema needs is therefore
+//! - DDL takes effect immediately and cannot be rolled back. Nothing that the committed schema needs is therefore
 //!   dropped before the commit. Objects left by a rolled-back change are distinguished from valid ones and dropped
 //!   later (`define`).
-//! * `Serializable` locks the rows that it reads, and fails if they differ from its snapshot.
-//! * A connection returns one result at a time. Large scans are therefore read in pages, one statement each. The rest
+//! - `Serializable` locks the rows that it reads, and fails if they differ from its snapshot.
+//! - A connection returns one result at a time. Large scans are therefore read in pages, one statement each. The rest
 //!   of a query result is buffered in memory if another operation needs the connection.
 
 mod adopt;

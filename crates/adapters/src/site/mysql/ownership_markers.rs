@@ -1,4 +1,5 @@
-//! Stores ownership markers at a MySQL site, as rows of `atoll_marks` in the database where Atoll creates its tables.
+//! Stores ownership markers, which identify the Atoll server that is using a site, at a MySQL site. They are rows of
+//! `atoll_marks` in the database where Atoll creates its tables.
 //!
 //! Invariant: a marker is written by a single statement, so a client that crashes leaves no lock on it.
 

@@ -114,9 +114,10 @@ impl Statement {
             }
         }
         match self.query.group.as_deref() {
-            // Adding an aggregate makes all rows one group.
+            // Add an aggregate, so that the server treats all rows as one group.
             Some([]) => extra_columns.push("count(*)".into()),
             // HAVING may refer to grouping columns and select-list aliases, but not to expressions over other columns.
+            // Therefore add each grouping key to the select list under an alias.
             Some(keys) if !self.query.having.is_empty() => {
                 for (position, key) in keys.iter().enumerate() {
                     let name = format!("atoll_k{position}");
@@ -217,7 +218,7 @@ impl Writer<'_> {
     /// Writes a text expression as a character string, so that it is matched character by character.
     fn as_character_string(&self, expr: &SiteExpr) -> Result<String> {
         let sql = self.expr(expr)?;
-        // Both servers have this collation. Its padding does not affect LIKE.
+        // Both MySQL and MariaDB have the `utf8mb4_bin` collation. Its padding does not affect LIKE.
         let exact = self.is_character_string(expr)?;
         Ok(if exact { sql } else { format!("CONVERT({sql} USING utf8mb4) COLLATE utf8mb4_bin") })
     }

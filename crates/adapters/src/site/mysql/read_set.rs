@@ -24,7 +24,7 @@ const MAX_ROWS: usize = 1_000_000;
 pub(super) struct ReadSet {
     /// True if the statement has read anything.
     has_read: bool,
-    /// The transaction whose snapshot the statement has read.
+    /// The transaction that holds the snapshot in which the statement has read.
     snapshot: Option<Arc<SiteConnection>>,
     /// True if some rows were read but not recorded.
     is_incomplete: bool,

@@ -2,8 +2,8 @@
 //!
 //! The server has no cursors, and a connection returns one result at a time. A result is read about [`PAGE_BYTES`]
 //! bytes ahead of its consumer and occupies the connection until it ends. If another operation waits for the connection
-//! while the consumer is idle, reading continues up to [`MAX_BUFFERED_BYTES`] bytes ahead. If the consumer drops the stream,
-//! the query is cancelled on the server.
+//! while the consumer is idle, reading continues up to [`MAX_BUFFERED_BYTES`] bytes ahead. If the consumer drops the
+//! stream, the query is cancelled on the server.
 //!
 //! A query is one server statement, so it sees one snapshot at every isolation level. Later writes wait for it to end
 //! and are not visible in its result.

@@ -359,13 +359,14 @@ struct FetchRequest<'a> {
     /// The sort key after which to start.
     start_after: Option<&'a Vec<Value>>,
     limit: Option<usize>,
-    /// The maximum number of bytes, or `usize::MAX` for a page. A bounded fetch is the last one of its scan.
+    /// The maximum number of bytes, or `usize::MAX` for a page. A fetch with a byte limit (a bounded fetch) reads all
+    /// remaining rows of its scan.
     max_bytes: usize,
     /// True if the rows must be locked.
     lock_rows: bool,
 }
 
-/// Fetches rows. In a bounded fetch, `on_row` is called with the key and all columns of each row.
+/// Fetches rows. If the request has a byte limit, `on_row` is called with the key and all columns of each row.
 async fn fetch(
     conn: &SiteConnection,
     plan: &Plan,

@@ -1,8 +1,9 @@
 //! A MySQL site: its connection pools, cached table layouts and prepared transactions.
 //!
 //! A prepared transaction stays on its connection, because the server lets no other connection finish it while that one
-//! is open. This process finishes it on that connection. Another process, or this one after a crash, finds it in the
-//! ledger (the table `atoll_branches`) and kills the connection if necessary.
+//! is open. This process finishes it on that connection. The *ledger*, the table `atoll_branches`, maps each prepared
+//! transaction's name to its XID and connection. Another process, or this one after a crash, finds the transaction in
+//! the ledger and kills the connection if necessary.
 //!
 //! Invariant: opening a site does not connect, so a site that is down affects only the operations that need it.
 
@@ -185,8 +186,8 @@ impl SharedSite {
         format!("i{index}_{process_suffix}{}", self.next_sequence_number.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Returns true if an index is registered, including when an uncommitted transaction is adding or removing its
-    /// registration.
+    /// Returns true if an index is registered in Atoll's system table of schema objects, including when an uncommitted
+    /// transaction is adding or removing its registration.
     pub(super) async fn is_index_registered(&self, fragment: FragmentId, index: &str) -> Result<bool> {
         if index == "PRIMARY" {
             return Ok(true);
@@ -247,7 +248,8 @@ impl SharedSite {
             "SELECT name, xid, session, made < UTC_TIMESTAMP() - INTERVAL {LEDGER_RETENTION_SECONDS} SECOND, \
              TIMESTAMPDIFF(MICROSECOND, '1970-01-01', made) FROM {branches} ORDER BY name"
         );
-        // The rows of prepared transactions are not committed yet.
+        // Read uncommitted rows, because a prepared transaction's ledger row is written by that transaction and is not
+        // committed yet.
         conn.execute("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").await?;
         match conn.query_text(&sql).await {
             Ok(rows) => {
@@ -402,7 +404,7 @@ impl Site for MysqlSite {
                 }
             });
         });
-        // Other clients may write to the site, so the modification count must differ on every call.
+        // Other clients may write to the site unnoticed, so `change_version` must differ on every call.
         FragmentStatistics { change_version: self.shared.clock().0, ..cached }
     }
 

@@ -179,8 +179,8 @@ impl SiteConnection {
         self.with_connection(async |conn| conn.exec(sql, params.into_driver()).await).await
     }
 
-    /// Like [`Link::query`], but passes each row to a callback. If the callback fails, the remaining rows are read and
-    /// discarded.
+    /// Like [`SiteConnection::query`], but passes each row to a callback. If the callback fails, the remaining rows are
+    /// read and discarded.
     pub(super) async fn for_each_row(
         &self,
         sql: &str,
@@ -228,8 +228,8 @@ impl SiteConnection {
                     }
                 },
             }
-            // If the statement ended before the interrupt arrived, the next command receives it. A ping absorbs it
-            // harmlessly.
+            // If the statement ended before the interrupt arrived, the interrupt would cancel the next command instead.
+            // Send a ping, so that the next command is a harmless one.
             if is_stopped { conn.ping().await } else { Ok(()) }
         })
         .await?;
@@ -268,13 +268,13 @@ impl SiteConnection {
         let _ = tokio::time::timeout(KILL_TIMEOUT, kill_query).await;
     }
 
-    /// Like [`Link::query`], but returns the number of affected rows.
+    /// Like [`SiteConnection::query`], but returns the number of affected rows.
     pub(super) async fn execute_dml(&self, sql: &str, params: Params) -> Result<u64> {
         self.check_size(sql, &params)?;
         self.with_connection(async |conn| Ok(conn.exec_iter(sql, params.into_driver()).await?.affected_rows())).await
     }
 
-    /// Like [`Link::query`], but uses the text protocol, for statements that cannot be prepared.
+    /// Like [`SiteConnection::query`], but uses the text protocol, for statements that cannot be prepared.
     pub(super) async fn query_text(&self, sql: &str) -> Result<Vec<Row>> {
         self.with_connection(async |conn| conn.query(sql).await).await
     }
@@ -305,8 +305,8 @@ impl SiteConnection {
                 return Err(error);
             }
             let Some(lease) = lease.as_mut() else { return Err(ended()) };
-            // A lost connection would already have been poisoned. The disconnect therefore means that a statement was
-            // abandoned, possibly because the site is not responding.
+            // If the connection had been lost, `poison_error` would already be set. The disconnect therefore means that
+            // a statement was abandoned, possibly because the site is not responding.
             if lease.conn.is_disconnected() {
                 let reason = || self.control_pool.down_error().unwrap_or_else(|| abandoned(&self.site));
                 return Err(self.poison_error.lock().get_or_insert_with(reason).clone());
@@ -388,7 +388,7 @@ impl SiteConnection {
         }
     }
 
-    /// Like [`Link::rollback`], but tracks the rollback in `rollbacks` if the transaction may hold locks.
+    /// Like [`SiteConnection::rollback`], but tracks the rollback in `rollbacks` if the transaction may hold locks.
     pub(super) fn rollback_tracked(&self, rollbacks: &PendingRollbacks) {
         if matches!(self.kind, TransactionKind::Xa(_)) && self.is_open.load(Ordering::Relaxed) {
             *self.rollback.lock() = Some(rollbacks.begin());

@@ -1,11 +1,12 @@
 //! Atoll's system tables at a site, in the database where it creates its tables.
 //!
-//! * `atoll_branches`, the ledger, maps the names of prepared transactions to XIDs. A transaction writes its own row
-//!   just before it is prepared, and the ledger is read at READ UNCOMMITTED, so the row exists exactly while the
-//!   transaction does. Rows of committed transactions are deleted later.
-//! * `atoll_locks` has one row for each lock ID of values ([`VALUE_LOCK_ROWS`]) and of whole indexes
-//!   ([`INDEX_LOCK_ROWS`]). Unlike `GET_LOCK` locks, row locks last until the transaction ends, even if it is prepared.
-//!   Values that hash to the same lock ID only cause extra waiting.
+//! * `atoll_branches`, called the *ledger*, maps the names of prepared transactions to XIDs. A transaction writes its
+//!   own row just before it is prepared, and the ledger is read at READ UNCOMMITTED, so the row exists exactly while
+//!   the transaction does. Rows of committed transactions are deleted later.
+//! * `atoll_locks` has one row for each lock ID, and a transaction takes a lock by locking that row. There are lock IDs
+//!   for values ([`VALUE_LOCK_ROWS`]) and for whole indexes ([`INDEX_LOCK_ROWS`]). Unlike `GET_LOCK` locks, row locks
+//!   last until the transaction ends, even if it is prepared. Values that hash to the same lock ID only cause extra
+//!   waiting.
 //! * `atoll_parts` registers each table and index that a committed transaction has created. The server cannot roll DDL
 //!   back, so a table or index without a row here is left over from a rollback and is ignored.
 //!

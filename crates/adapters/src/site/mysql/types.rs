@@ -40,8 +40,8 @@ fn length_per_column(table: &Table, positions: &[usize]) -> usize {
     MAX_INDEX_KEY_BYTES.saturating_sub(fixed) / bytes_per_length_unit.max(1)
 }
 
-/// Returns the length limit that the key and indexes impose on a column. A prefix index would suffice for a non-unique
-/// index, but the server also sorts by a prefix only.
+/// Returns the length limit that the key and indexes impose on a column. The limit also applies to non-unique indexes:
+/// a prefix index would suffice for them, but the server would then also sort by a prefix only.
 pub(super) fn index_length_limit(table: &Table, position: usize) -> Result<Option<usize>> {
     let indexes = index_columns::all_indexes(table)?;
     Ok(indexes
@@ -169,7 +169,7 @@ pub(super) fn from_site_type(column: &DeclaredType) -> Option<SqlType> {
 }
 
 /// Returns true if a column of type `site` holds exactly the values of type `table`. `is_created_by_atoll` is false for
-/// a column of an adopted table.
+/// a column of an adopted table (one that already existed at the site).
 pub(super) fn is_compatible(site: &SqlType, table: &SqlType, is_created_by_atoll: bool) -> bool {
     let scale = atoll_model::UNCONSTRAINED_SCALE;
     match (site, table) {

@@ -2,7 +2,7 @@
 //!
 //! The server has no statement that updates many rows to individual values and reports their count. In a table that
 //! Atoll created, nothing else depends on the rows, so a large update runs as a delete and an insert. In an adopted
-//! table, rows are updated one at a time.
+//! table (one that already existed at the site), rows are updated one at a time.
 //!
 //! Invariant: every statement affects exactly as many rows as it was given. Otherwise the transaction has lost its
 //! locks and fails.

@@ -1,5 +1,5 @@
-//! Operations on adopted tables: checking them against their definition, finding rows outside the fragment, and
-//! TRUNCATE.
+//! Operations on adopted tables, which already existed at the site and were not created by Atoll: checking them against
+//! their definition, finding rows outside the fragment, and TRUNCATE.
 //!
 //! Invariant: inspecting a table takes no locks and writes nothing, so adopting one needs no prepared transaction at
 //! the site.

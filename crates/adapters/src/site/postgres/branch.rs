@@ -35,7 +35,7 @@ use parking_lot::Mutex;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-/// The snapshot in which the current statement has read, as far as it is known.
+/// What is known about the snapshot that the current statement's reads used.
 #[derive(Clone, Default, Debug)]
 pub(super) enum ReadSnapshot {
     /// The statement has read nothing.
@@ -108,8 +108,8 @@ impl BranchInner {
         Ok((conn, needs_snapshot))
     }
 
-    /// Like [`BranchInner::transaction_for_read`], for rows that the statement will not lock, so that the snapshot need not be
-    /// recorded.
+    /// Like [`BranchInner::transaction_for_read`], for rows that the statement will not lock, so that the snapshot need
+    /// not be recorded.
     pub(super) async fn transaction_for_untracked_read(&self) -> Result<Arc<SiteConnection>> {
         let _guard = self.transaction_lock.lock().await;
         self.state.lock().check()?;
@@ -164,7 +164,7 @@ impl BranchInner {
     async fn send_savepoints(&self, conn: &SiteConnection) -> Result<()> {
         let commands = self.state.lock().take_savepoint_commands();
         if let Some(commands) = commands {
-            // A deferred insert belongs before these savepoints.
+            // A deferred insert was issued before these savepoints, so it must be sent first.
             conn.flush_deferred().await?;
             conn.send(&commands);
         }
@@ -282,7 +282,7 @@ impl BranchInner {
     }
 
     /// Ends the branch and returns its transaction for committing or preparing. Returns `None` if there is nothing to
-    /// commit. If `even_without_writes` is true, a write transaction is returned even if it has not written.
+    /// commit. If `even_without_writes` is true, a write transaction is returned even if it has written nothing.
     async fn take_for_commit(&self, even_without_writes: bool) -> Result<Option<Arc<SiteConnection>>> {
         let _guard = self.transaction_lock.lock().await;
         let mut state = self.state.lock();
@@ -307,8 +307,8 @@ impl BranchInner {
 
     /// Ends the transaction with the given command.
     async fn end_with(&self, conn: &SiteConnection, command: &str) -> Result<()> {
-        // Pending savepoints no longer matter, but a pending rollback to one must be sent. That rollback has already
-        // discarded any earlier deferred insert.
+        // Unsent savepoints no longer matter, but an unsent rollback to a savepoint must be sent. `rollback_to` has
+        // already discarded any insert that was deferred before that rollback.
         let rollback_command = self.state.lock().take_rollback_command();
         if let Some(rollback_command) = rollback_command {
             conn.send(&rollback_command);

@@ -80,7 +80,7 @@ struct DeferredInsert {
     values: Vec<Encoded>,
 }
 
-/// The deferred insert, if there was one, after it has been sent.
+/// A deferred insert that has been sent but not yet awaited. `insert` is `None` if no insert was deferred.
 struct SentInsert<F: Future> {
     /// The connection's count of possible failures before the insert was sent.
     possible_failures: usize,
@@ -110,7 +110,7 @@ pub(super) struct SiteConnection {
     /// The number of those events that a later successful statement has ruled out.
     ruled_out_failures: AtomicUsize,
     deferred_insert: Mutex<Option<DeferredInsert>>,
-    /// Held until the server has completed the rollback.
+    /// The guard that marks the rollback as pending. It is held until the server has completed the rollback.
     rollback: Mutex<Option<RollbackGuard>>,
 }
 
@@ -134,7 +134,7 @@ impl SiteConnection {
         Ok(SiteConnection::from_lease(pool, pool.get().await?))
     }
 
-    /// Like [`Link::autocommit`], but returns `None` unless a connection is available without waiting.
+    /// Like [`SiteConnection::autocommit`], but returns `None` unless a connection is available without waiting.
     pub(super) async fn try_autocommit(pool: &Arc<Pool>) -> Option<Self> {
         Some(SiteConnection::from_lease(pool, pool.try_get().await?))
     }
@@ -156,7 +156,7 @@ impl SiteConnection {
     }
 
     fn connection(&self) -> &Connection {
-        self.lease.as_ref().expect("the lease is present until the link is dropped")
+        self.lease.as_ref().expect("the lease is present until the connection is dropped")
     }
 
     /// Returns the id of the backend process that holds the transaction's locks.
@@ -177,7 +177,8 @@ impl SiteConnection {
         }
     }
 
-    /// Like [`Link::send`], for commands that begin a transaction. The next awaited statement reports their failure.
+    /// Like [`SiteConnection::send`], for commands that begin a transaction. The next awaited statement reports their
+    /// failure.
     pub(super) fn send_begin(&self, commands: &str) {
         let is_rolled_back = self.is_rolled_back.read();
         if *is_rolled_back {
@@ -260,7 +261,7 @@ impl SiteConnection {
         self.run(response).await
     }
 
-    /// Like [`Link::query`], but returns the number of affected rows.
+    /// Like [`SiteConnection::query`], but returns the number of affected rows.
     pub(super) async fn execute_dml(&self, sql: &str, parameters: &[Parameter<'_>]) -> Result<u64> {
         let types: Vec<Type> = parameters.iter().map(|(_, ty)| ty.clone()).collect();
         let values: Vec<&(dyn ToSql + Sync)> = parameters.iter().map(|(value, _)| *value).collect();
@@ -320,7 +321,7 @@ impl SiteConnection {
         Ok(response)
     }
 
-    /// Starts a COPY to the site. The caller must wrap it in [`Link::await_response`].
+    /// Starts a COPY to the site. The caller must wrap it in [`SiteConnection::await_response`].
     pub(super) async fn copy_in(&self, sql: &str) -> Result<CopyInSink<Bytes>> {
         let connection = self.connection();
         let start_copy = async {
@@ -330,7 +331,8 @@ impl SiteConnection {
         start_copy.await.map_err(|e| self.handle_error(&e))
     }
 
-    /// Returns the driver's client, for streaming results. The caller must wrap its calls in [`Link::await_response`].
+    /// Returns the driver's client, for streaming results. The caller must wrap its calls in
+    /// [`SiteConnection::await_response`].
     pub(super) fn client(&self) -> &Client {
         &self.connection().client
     }
@@ -385,8 +387,8 @@ impl SiteConnection {
         self.is_open.store(false, Ordering::Relaxed);
     }
 
-    /// Tracks the upcoming rollback of a transaction that holds locks. The rollback is sent by [`Link::rollback`] or on
-    /// drop.
+    /// Tracks the upcoming rollback of a transaction that holds locks. The rollback is sent by
+    /// [`SiteConnection::rollback`] or on drop.
     pub(super) fn track_rollback(&self, rollbacks: &PendingRollbacks) {
         if self.is_open.load(Ordering::Relaxed) {
             *self.rollback.lock() = Some(rollbacks.begin());
@@ -434,8 +436,8 @@ impl SiteConnection {
     }
 }
 
-/// Converts the error of a failed `BEGIN`. Only an external cancellation can fail it early enough that pipelined
-/// statements run outside a transaction.
+/// Converts the error of a failed `BEGIN`. If an external cancellation aborts the `BEGIN`, the statements pipelined
+/// after it may run outside a transaction, so their outcome is unknown. No other failure has this effect.
 fn begin_error(site: &SiteName, error: &tokio_postgres::Error) -> Error {
     match site.convert_postgres_error(error) {
         error if error.kind() == ErrorKind::QueryCanceled => {

@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// The number of consecutive writes that are not read back after which writes stop returning the row.
 const MAX_UNREAD_WRITES: u32 = 16;
 
-/// Predicts whether changed rows of a replica are read back. Holds the number of further writes that return their row
-/// before another read is required.
+/// Predicts whether changed rows of a replica are read back. The counter is the number of writes that will still return
+/// their row. Each read-back resets it to `MAX_UNREAD_WRITES`.
 #[derive(Default)]
 pub(super) struct ReadBackPredictor(AtomicU32);
 

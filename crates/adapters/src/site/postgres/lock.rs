@@ -8,9 +8,10 @@
 //! valid. Across fragments, uniqueness depends on value locks.
 //!
 //! The number of value locks is limited ([`locks`]). Beyond the limit, a transaction takes none for shared lookups or
-//! for an index that the replica enforces by itself. For any other index it takes the index lock exclusively, which all
-//! holders of value locks share. A bulk load can therefore add a row to a locally enforced index after `find_unique`
-//! has found none. The later insert then fails with 23505.
+//! for an index that the replica enforces by itself. For any other index it locks the whole index in exclusive mode.
+//! Every transaction that holds value locks on such an index holds that index lock in shared mode. Because value locks
+//! are skipped beyond the limit, a bulk load can add a row to a locally enforced index after another transaction's
+//! `find_unique` has found none. That transaction's insert then fails with 23505.
 //!
 //! Invariant: two transactions that write the same value to an index that spans fragments never run concurrently.
 
@@ -168,7 +169,8 @@ fn read_xid(row: &tokio_postgres::Row, position: usize) -> Result<u32> {
 #[derive(Default)]
 pub(super) struct EndedTransactions {
     earlier_statements: HashSet<u64>,
-    /// The transactions that the current statement found to have ended. They apply only to later statements.
+    /// The transactions that the current statement found to have ended. They may have committed after its snapshot, so
+    /// only later statements may treat their rows as visible.
     current_statement: HashSet<u64>,
 }
 

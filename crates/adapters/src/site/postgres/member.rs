@@ -17,7 +17,8 @@ const SERVER_STATUS_SQL: &str = "SELECT pg_is_in_recovery(), current_setting('de
            WHERE s.subenabled AND d.datname = current_database() ORDER BY 1)";
 
 /// Lists each problem of a table and the statement that fixes it. Child tables are included, because they hold its
-/// rows. An object that a partition inherits can only be dropped on the ancestor.
+/// rows. Partition ancestors are included, because an object that a partition inherits can only be dropped on the
+/// ancestor.
 const TABLE_PROBLEMS_SQL: &str = "WITH RECURSIVE below(id) AS ( \
          SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM pg_inherits JOIN below ON inhparent = id), \
      family(id) AS (SELECT id FROM below UNION SELECT relid::oid FROM pg_partition_ancestors(to_regclass($1))), \
@@ -44,8 +45,8 @@ pub(super) async fn check_server(site: &SharedSite) -> Result<()> {
         problems.push(UnmetRequirement::new("it is a standby").with_fix("SELECT pg_promote()"));
     }
     if cell(row, 1)? {
-        // A setting for a role in a database overrides all others. The session that applies the fix may be read-only
-        // too.
+        // The fix sets the parameter for this role in this database, which overrides all other defaults. It uses BEGIN
+        // READ WRITE because the session that runs it may be read-only too.
         let (role, database) = (quote(cell(row, 3)?), quote(cell(row, 4)?));
         problems.push(UnmetRequirement::new("it is read-only (default_transaction_read_only)").with_fix(format!(
             "BEGIN READ WRITE; SET default_transaction_read_only = off; \

@@ -8,8 +8,8 @@
 //! | `layout`, `define`, `types` | table names, DDL and types |
 //! | `adopt`, `introspect` | adoption of existing tables, and detection of schema drift |
 //! | `member` | requirements for servers and tables in a replica group |
-//! | `ownership_markers` | ownership markers |
-//! | `digest` | replica digests |
+//! | `ownership_markers` | the rows that record which Atoll server or cluster uses the site |
+//! | `digest` | checksums for comparing replicas |
 //! | `scan`, `reads`, `predicate`, `lock`, `write`, `snapshot` | reading, locking and writing |
 //! | `last_write` | a cache of the row that a transaction changed last |
 //! | `values`, `numeric`, `columns` | conversion between the wire format and values or Arrow columns |

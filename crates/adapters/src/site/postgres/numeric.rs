@@ -62,8 +62,8 @@ pub(super) fn decode(bytes: &[u8], scale: i8) -> Result<i128> {
     let mut value: i128 = 0;
     for index in 0..count {
         let group = i128::from(word(4 + index)?);
-        // The group counts multiples of `10000^(weight - index)`. `shift` is its distance in digits from the last digit
-        // of the result.
+        // The group is the coefficient of `10000^(weight - index)`. `shift` is the group's distance in decimal digits
+        // from the last digit of the result.
         let shift = (weight - index as i32) * DIGITS_PER_GROUP + i32::from(scale);
         let scaled = if shift >= 0 {
             10i128.checked_pow(shift as u32).and_then(|p| group.checked_mul(p))

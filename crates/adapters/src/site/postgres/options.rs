@@ -63,7 +63,8 @@ impl PostgresOptions {
         })
     }
 
-    /// Appends an ownership marker to the connections' `application_name`.
+    /// Appends `owner`, a string that identifies the cluster and the node incarnation, to the connections'
+    /// `application_name`.
     pub(super) fn set_owner_marker(&mut self, owner: &str) {
         // PostgreSQL 16 escapes each non-ASCII byte as four characters and truncates long names, which could cut off
         // the marker.

@@ -1,5 +1,5 @@
 //! Stores ownership markers at a PostgreSQL site, as rows of `atoll_marks` in the schema where Atoll creates its
-//! tables.
+//! tables. An ownership marker records which Atoll database uses the site.
 //!
 //! Invariant: a marker is written by a single statement, so a client that crashes leaves no lock on it.
 
@@ -18,7 +18,8 @@ const INSPECT_SQL: &str = "SELECT current_setting('transaction_read_only')::bool
       FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
       WHERE n.nspname::text = $1 AND c.relname = 'atoll_marks')";
 
-/// A condition that is always true. It keeps the statement from waiting for a synchronous standby that is down.
+/// A condition that is always true. As a side effect it sets `synchronous_commit` to `local`, so that the statement
+/// does not wait for a synchronous standby that is down.
 const COMMIT_LOCALLY: &str = "set_config('synchronous_commit', 'local', true) IS NOT NULL";
 
 struct Inspection {

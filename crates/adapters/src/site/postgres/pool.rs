@@ -33,8 +33,9 @@ impl Connector {
     /// backend's process id. The settings are not sent as startup options, because connection poolers drop or reject
     /// those.
     async fn configure_session(&self, client: &Client) -> Result<u64> {
-        // Cursors are read to their end, so plan for all rows. Every `synchronous_commit` value but `off` waits for the
-        // local flush. It is set even if unchanged, so that a configuration reload cannot turn it off.
+        // Cursors are read to their end, so `cursor_tuple_fraction` tells the planner to optimize for all rows.
+        // `synchronous_commit` is changed only from `off`, because every other value waits for the local flush. It is
+        // set for the session even if unchanged, so that a configuration reload cannot turn it off.
         let sql = format!(
             "SELECT pg_backend_pid(), set_config('standard_conforming_strings', 'on', false), \
              set_config('TimeZone', 'UTC', false), set_config('default_transaction_isolation', 'read committed', false), \

@@ -18,14 +18,15 @@ use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 /// The number of statement sizes for batches: 2, 4, 8, ... 64 keys. With a fixed number of parameters, a generic plan
-/// costs the same as a custom plan, so the server caches it. For an array parameter it assumes ten elements and replans
-/// every shorter one, which costs as much as running it.
+/// costs the same as a custom plan, so the server caches the generic plan. With an array parameter, the server would
+/// assume ten elements and replan the statement for every shorter array, and planning costs as much as execution.
 const BATCH_SIZE_CLASSES: usize = 6;
 
 /// The maximum number of column sets with their own reader. Requests for other sets fetch all columns.
 const MAX_READERS: usize = 16;
 
-/// The expected callers of all PostgreSQL sites, for each event loop.
+/// Tracks, for each event loop, the callers that are expected to send another read soon. Shared by all PostgreSQL
+/// sites.
 static EXPECTED_CALLERS: LazyLock<PerEventLoop<ExpectedCallers>> = LazyLock::new(PerEventLoop::default);
 
 /// The point readers of a replica, by set of columns.

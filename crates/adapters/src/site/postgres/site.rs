@@ -200,7 +200,7 @@ impl Site for PostgresSite {
                 }
             });
         });
-        // Other clients may write to the site, so the modification count must differ on every call.
+        // Other clients may write to the site unnoticed, so `change_version` must differ on every call.
         FragmentStatistics { change_version: self.shared.clock().0, ..cached }
     }
 
@@ -257,8 +257,8 @@ impl Site for PostgresSite {
 
     async fn prepared(&self) -> Result<Vec<PreparedBranch>> {
         let conn = self.shared.control("BEGIN READ ONLY").await?;
-        // A standby lists prepared transactions only after it is promoted. Check for recovery first, because the list
-        // is complete before recovery ends.
+        // A standby lists prepared transactions only after it is promoted. Check for recovery before reading the list:
+        // if recovery has ended by then, the list is complete.
         let in_recovery =
             self.shared.control.with_control_timeout(conn.query("SELECT pg_is_in_recovery()", &[])).await?;
         if !in_recovery.first().is_some_and(|row| matches!(row.try_get(0), Ok(false))) {

@@ -71,8 +71,8 @@ pub(super) fn from_site_type(oid: u32, modifier: i32) -> Option<SqlType> {
     })
 }
 
-/// Returns true if a column of type `site` holds the values of type `table`. The types must match or both be text of
-/// unlimited length.
+/// Returns true if a site column of type `site` can store a column that Atoll defines with type `table`. The types must
+/// match or both be text of unlimited length.
 pub(super) fn is_compatible(site: &SqlType, table: &SqlType) -> bool {
     let is_unlimited_text = |ty: &SqlType| matches!(ty, SqlType::Text | SqlType::Varchar(None));
     site.has_same_values_as(table) || (is_unlimited_text(site) && is_unlimited_text(table))

@@ -256,7 +256,7 @@ pub(super) fn fixed_bytes<const N: usize>(bytes: &[u8]) -> Result<[u8; N]> {
     bytes.try_into().map_err(|_| malformed(&format!("{} bytes instead of {N}", bytes.len())))
 }
 
-/// Decodes a `decode_boolean`.
+/// Decodes a `boolean`.
 pub(super) fn decode_boolean(bytes: &[u8]) -> Result<bool> {
     Ok(fixed_bytes::<1>(bytes)?[0] != 0)
 }
@@ -273,7 +273,7 @@ pub(super) fn decode_text<'a>(ty: &SqlType, bytes: &'a [u8]) -> Result<&'a str> 
     Ok(if matches!(ty, SqlType::Char(_)) { characters.trim_end_matches(' ') } else { characters })
 }
 
-/// Decodes a `decode_date` to days since the Unix epoch.
+/// Decodes a `date` to days since the Unix epoch.
 pub(super) fn decode_date(bytes: &[u8]) -> Result<i32> {
     let days = i32::from_be_bytes(fixed_bytes(bytes)?);
     let shifted = days.checked_add(EPOCH_DAYS).filter(|_| days != i32::MIN);

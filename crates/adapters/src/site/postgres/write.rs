@@ -2,8 +2,8 @@
 //!
 //! A small number of new rows is written with INSERT, and a large number with binary COPY.
 //!
-//! Invariant: every statement affects exactly as many rows as it was given. Otherwise the transaction has lost its
-//! locks and fails.
+//! Invariant: every statement must affect exactly as many rows as it was given. A different count means that the
+//! transaction has lost its locks, and the transaction fails.
 
 use super::branch::{BranchInner, decode_row};
 use super::connection::SiteConnection;

@@ -287,8 +287,8 @@ impl Branch for RemoteBranch {
             return Ok(());
         }
         let prepared = self.end(Request::Prepare(Cow::Borrowed(name))).await;
-        // The branch may be prepared, regardless of why the stream broke. Only `SiteUnavailable` conveys that to the
-        // caller.
+        // The branch may be prepared, regardless of why the stream broke. Return `SiteUnavailable`, the only error kind
+        // that tells the caller that the outcome is unknown.
         prepared.unwrap_or_else(|stream_error| {
             Err(Error::new(ErrorKind::SiteUnavailable, stream_error.message().to_owned()))
         })

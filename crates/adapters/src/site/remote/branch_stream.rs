@@ -201,7 +201,8 @@ impl BranchStream {
         }
     }
 
-    /// Returns true unless the stream is closed. Polls it first, because a close by the server is noticed only then.
+    /// Returns true unless the stream is closed. Polls the stream first, because only polling detects that the server
+    /// has closed it.
     pub(super) fn is_usable(&self) -> bool {
         let state = &mut *self.state.lock();
         if matches!(state.stream_state, StreamState::Established(_)) {
@@ -215,7 +216,7 @@ impl BranchStream {
         self.state.lock().next_request_number == wire::NOTIFICATION_NUMBER + 1
     }
 
-    /// Returns the server's greeting, if it has arrived.
+    /// Returns the server's greeting, which holds its process id and the branch's lock owner id, if it has arrived.
     pub(super) fn greeting(&self) -> Option<Greeting> {
         self.state.lock().greeting
     }

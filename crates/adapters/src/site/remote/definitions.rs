@@ -28,7 +28,7 @@ pub(super) struct DefinitionNumbers(RwLock<HashMap<usize, Arc<NumberedDefinition
 
 /// A table definition and its number.
 pub(super) struct NumberedDefinition {
-    /// Holding the definition prevents another one from being allocated at the same address.
+    /// The definition. Holding this `Arc` prevents another definition from being allocated at the same address.
     table: Arc<Table>,
     number: u64,
     /// True if the node has received the definition.
@@ -65,7 +65,7 @@ impl NumberedDefinition {
         let definition = match is_sent {
             true => Definition::None,
             // The members of a replica group may be external databases, which need the names of adopted tables and the
-            // fragment bounds.
+            // fragment bounds, so send the complete definition as JSON.
             false if node.is_for_groups() => Definition::Json(Box::new((*self.table).clone())),
             false => Definition::new(&self.table, node.protocol_version()),
         };

@@ -185,7 +185,8 @@ impl RemoteNode {
     /// Records whether the node has a table's definition, based on the outcome of a request.
     fn update_definition_state<T>(&self, table: &NumberedDefinition, outcome: &Result<T>) {
         match outcome {
-            // The node may have restarted or failed to parse the request, so send all definitions again.
+            // The node may have restarted or failed to parse the request, so send each definition again at its next
+            // use.
             Err(error) if matches!(error.kind(), ErrorKind::SiteUnavailable | ErrorKind::ProtocolViolation) => {
                 self.peer.definition_numbers.mark_all_unsent()
             }
@@ -313,7 +314,7 @@ impl Site for RemoteSite {
                 }
             });
         });
-        // Later writes on the node are not visible to this client, so the modification count must differ on every call.
+        // This client does not learn of later writes on the node, so `change_version` must differ on every call.
         FragmentStatistics { change_version: self.node.peer.clock.now().0, ..cached }
     }
 
@@ -335,7 +336,8 @@ impl Site for RemoteSite {
         self.node.call(SiteRequest::Finish(self.id, Cow::Borrowed(name), commit)).await
     }
 
-    /// Sends the node the current set of ended incarnations. A node that is down receives it before it is used again.
+    /// Sends the node the current set of ended incarnations. A node that is down receives the set before the node is
+    /// used again.
     async fn fence_incarnations(&self, _: FenceTarget) -> Result<()> {
         self.node.peer.check()?;
         let peer = self.node.peer.clone();

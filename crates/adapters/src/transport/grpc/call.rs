@@ -1,4 +1,5 @@
-//! The HTTP/2 form of a call: its path, headers and body of envelopes. Used by both the client and the server.
+//! The HTTP/2 form of a call: its path, its headers and its body, which is a sequence of envelopes (checksummed
+//! messages). Used by both the client and the server.
 
 use super::envelope::{Codec, Envelope, MAX_ENVELOPE_BYTES};
 use super::identity;

@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 use tonic::body::Body;
 
-/// The shortest request timeout whose expiry causes the node's connections to be replaced.
+/// If a request with at least this timeout times out, the connections to its node are replaced.
 const MIN_SUSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node's gRPC client for reaching other nodes.
@@ -221,7 +221,7 @@ impl ConnectionCache {
         for _ in 0..2 {
             match connection.requests.try_send_request(request).await {
                 Ok(response) if response.status() == StatusCode::MISDIRECTED_REQUEST => {
-                    // The next connection resolves the name again.
+                    // Evict the connections, so that the next connection resolves the host name again.
                     self.evict_connections(address);
                     return Err(RpcError::unreachable(address, "the address belongs to another node"));
                 }

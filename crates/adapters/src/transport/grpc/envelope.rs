@@ -1,15 +1,16 @@
-//! The message format between nodes. Every gRPC message is one envelope.
+//! The message format between nodes. Every gRPC message is one *envelope*: a header with a checksum, followed by the
+//! content.
 //!
 //! ```text
 //! format u8 | kind u8 | CRC-32 of format, kind and content, u32 big-endian | content
 //! ```
 //!
-//! Invariant: a decoded message equals the encoded one. TCP's checksum misses corruption in about one of 16 million to
-//! 10 billion packets (Stone and Partridge, "When the CRC and TCP checksum disagree", SIGCOMM 2000), and a corrupted
-//! row would be stored as received.
+//! Invariant: a decoded message equals the encoded one. The CRC is needed because TCP's checksum misses corruption in
+//! about one of 16 million to 10 billion packets (Stone and Partridge, "When the CRC and TCP checksum disagree",
+//! SIGCOMM 2000), and a corrupted row would be stored as received.
 //!
-//! Messages may be compressed with Zstandard, which helps between distant hosts. The sender decides, and the envelope's
-//! kind records it.
+//! Messages may be compressed with Zstandard, which helps between distant hosts. The sender decides whether to
+//! compress, and the envelope's kind records the choice.
 //!
 //! The end of one direction of a stream is an envelope too. HTTP/2 distinguishes a normal end from a lost stream, but
 //! not every layer above it preserves the difference.

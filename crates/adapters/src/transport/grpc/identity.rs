@@ -2,9 +2,9 @@
 //!
 //! Invariant: nodes exchange nothing if they belong to different clusters or share no protocol version. If either has
 //! not joined a cluster, they use only the service needed for joining ([`Service::Consensus`]). The receiving node
-//! enforces this, because it has both identities. Two services are exempt from the cluster check: [`Service::HighWaterMarks`],
-//! through which a node with an empty store discovers its former cluster, and [`Service::Bootstrap`], which checks
-//! whether a cluster exists.
+//! enforces this, because it has both identities. Two services are exempt from the cluster check:
+//! [`Service::HighWaterMarks`], through which a node with an empty store discovers its former cluster, and
+//! [`Service::Bootstrap`], which checks whether a cluster exists.
 
 use atoll_model::{ClusterId, Error, ErrorKind, NodeId};
 use atoll_ports::transport::Service;

@@ -49,7 +49,8 @@ const MAX_CALLS: u32 = CONNECTION_WINDOW / STREAM_WINDOW;
 
 /// The maximum number of calls that are cancelled before the server has accepted them. Nodes cancel many calls whenever
 /// a peer is briefly slow. By default, hyper treats that as an attack and closes the connection. Peers are trusted
-/// cluster members, so this limit is effectively disabled, as is the one on frames for cancelled calls.
+/// cluster members, so this limit is effectively disabled. The limit on frames that arrive for cancelled calls is
+/// disabled for the same reason.
 const MAX_PENDING_RESETS: usize = MAX_CALLS as usize;
 
 /// The configuration of a node's transport.

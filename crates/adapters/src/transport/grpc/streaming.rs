@@ -12,7 +12,7 @@ use atoll_ports::transport::{Incoming, Outgoing};
 use futures::{Stream, stream};
 use tonic::{Code, Status, Streaming};
 
-/// Converts the local endpoint's messages to envelopes, ending with `TailState` or an error.
+/// Converts the local endpoint's messages to envelopes, ending with `Envelope::End` or an error.
 pub(super) fn outgoing_envelopes(source: Incoming) -> impl Stream<Item = Envelope> + Send {
     stream::unfold(Some(source), |source| async {
         let mut source = source?;

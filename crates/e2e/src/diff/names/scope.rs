@@ -1,7 +1,7 @@
 //! Name resolution by PostgreSQL's rules, and generation of the FROM clauses that define the names.
 //!
-//! Invariant: every generated name resolves to exactly one column where it is used. An ambiguous name is an error on
-//! any server.
+//! Invariant: every generated name resolves to exactly one column where it is used. An ambiguous name would test
+//! nothing, because it is an error on any server.
 
 use super::super::schema::Schema;
 use crate::rng::Rng;

@@ -353,8 +353,8 @@ fn data_moves_to_added_node_and_off_removed_node() -> TestResult {
     Ok(())
 }
 
-/// Without a majority, a node keeps serving the data that only it stores, and returns an error for other data. Its
-/// writes are preserved when the other nodes return.
+/// A node that cannot reach a majority enters minority mode: it keeps serving the data that only it stores, and returns
+/// an error for other data. Its writes are preserved when the other nodes return.
 #[test]
 fn minority_node_serves_data_that_only_it_stores() -> TestResult {
     let mut cluster = Cluster::start(3);
@@ -363,7 +363,8 @@ fn minority_node_serves_data_that_only_it_stores() -> TestResult {
     client.query("INSERT INTO t SELECT g, 0 FROM generate_series(1, 300) g")?;
     client.query("CREATE TABLE copied (id int PRIMARY KEY) WITH (fragments = 1, replicas = 3, replication = 'all', on_replica_down = 'catch_up')")?;
     client.query("INSERT INTO copied VALUES (1)")?;
-    // Minority mode requires the shared catalog lock, which a node does not hold immediately after a catalog change.
+    // Wait before killing the other nodes. Minority mode requires the shared catalog lock, which a node does not hold
+    // immediately after a catalog change.
     std::thread::sleep(Duration::from_secs(3));
     [2, 3].into_iter().for_each(|id| cluster.kill(id));
     cluster.eventually("the node enters minority mode", |client| {

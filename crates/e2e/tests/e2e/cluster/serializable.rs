@@ -53,13 +53,14 @@ fn prevents_write_skew_across_nodes_and_groups() -> TestResult {
         admin.query(&format!("CREATE TABLE {table} (id int PRIMARY KEY, n int) WITH ({placement})"))?;
         admin.query(&format!("INSERT INTO {table} VALUES (1, 0)"))?;
     }
-    // The node pairs differ in which branches are local to the client's node.
+    // Each pair names the nodes that the two clients connect to. The pairs differ in which branches are local to the
+    // client's node.
     for [first, second] in [[1, 1], [2, 3], [3, 2]] {
         let mut clients = [cluster.node(first).connect()?, cluster.node(second).connect()?];
         for tables in [["on_two", "on_three"], ["on_two", "on_group"]] {
             for filter in ["", "WHERE id = 1"] {
                 let case = format!("{tables:?} {filter} from nodes {first} and {second}");
-                // Simultaneous commits may reject each other.
+                // When the two transactions commit simultaneously, both may fail.
                 assert!(run_write_skew(&mut clients, tables, filter, true)? <= 1, "{case}");
                 assert_eq!(run_write_skew(&mut clients, tables, filter, false)?, 1, "{case}");
             }

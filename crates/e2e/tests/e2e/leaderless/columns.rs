@@ -1,4 +1,5 @@
-//! Tests for counter, set and sibling columns in the absence of conflicts.
+//! Tests for counter columns, set columns and the column `atoll_siblings` of leaderless tables, in the absence of
+//! conflicts. A sibling is a concurrent version of a row that is kept alongside the visible one.
 
 use super::{Standalone, THREE_REPLICAS};
 

@@ -51,7 +51,7 @@ fn member_replaced(fixture: &mut GroupFixture) {
         poll_until_eq(NO_ROWS, || fixture.fragments(n));
         poll_until_eq(true, || fixture.client.query(&format!("DROP SITE m{n}")).is_ok());
     }
-    // Only the backfilled members remain available.
+    // After `m2` is taken down, only the two members that were added and backfilled remain available.
     fixture.take_down(2);
     assert_eq!(fixture.rows("UPDATE t SET n = 1 WHERE id = 1200 RETURNING id"), ["1200"]);
     assert_eq!(fixture.rows("SELECT count(*), sum(n) FROM t"), ["1200,1"]);
@@ -153,7 +153,7 @@ fn failures_option_changed(fixture: &mut GroupFixture) {
             poll_until_eq([expected], || fixture.rows(quorums_sql));
             workload.wait_for_progress();
         }
-        // Two members are enough to commit.
+        // With `failures '1'`, two members are enough to commit.
         (3..=5).for_each(|n| fixture.take_down(n));
         workload.wait_for_progress();
         (3..=5).for_each(|n| fixture.bring_up(n));
@@ -161,7 +161,7 @@ fn failures_option_changed(fixture: &mut GroupFixture) {
     fixture.run("ALTER SITE g OPTIONS (SET failures '2')");
     poll_until_eq(["3,3,-"], || fixture.rows(quorums_sql));
     fixture.await_convergence();
-    // Now two members, including the leader, may fail at once, but not three.
+    // With `failures '2'`, two members, including the leader, may fail at once, but three may not.
     let before = fixture.rows("SELECT count(*) + 1 FROM entries");
     (0..2).for_each(|member_index| fixture.members[member_index].forwarder.break_now());
     (1..=2).for_each(|n| fixture.take_down(n));
@@ -178,7 +178,8 @@ fn quorum_lost(fixture: &mut GroupFixture) {
     fixture.await_convergence();
     let mut open_transaction = connect(&fixture.atoll);
     run(&mut open_transaction, "BEGIN; INSERT INTO t VALUES (2)");
-    // The failures have not been detected yet, so this commit starts.
+    // Partition both followers. The failures have not been detected yet, so the next commit starts, and its outcome is
+    // unknown.
     fixture.members[1..].iter().for_each(|member| member.forwarder.set_partitioned(true));
     assert_eq!(fixture.error_sqlstate("INSERT INTO t VALUES (3)"), "40003");
     for n in [2, 3] {
@@ -220,7 +221,7 @@ fn open_transactions(fixture: &mut GroupFixture) {
 
     run(&mut writer, "BEGIN; UPDATE t SET n = 2 WHERE id = 2");
     run(&mut reader, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT n FROM t WHERE id = 2");
-    // The old leader keeps its connections and their locks, and becomes reachable again later.
+    // Partition the leader. It keeps its connections and their locks, and becomes reachable again later.
     fixture.members[0].forwarder.set_partitioned(true);
     assert_eq!(
         fixture.rows("UPDATE t SET n = n + 10 WHERE id = 2 RETURNING n"),

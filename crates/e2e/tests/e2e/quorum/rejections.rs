@@ -1,4 +1,5 @@
-//! Tests that invalid groups, members and adopted tables are rejected with an actionable message.
+//! Tests that invalid replica groups, members and adopted tables are rejected with an actionable message. An adopted
+//! table is one that already exists on the members, and that Atoll uses in place.
 //!
 //! Invariant: a rejected statement changes neither the catalog nor any member's tables.
 

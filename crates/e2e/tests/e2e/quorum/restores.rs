@@ -135,7 +135,8 @@ fn divergent_member(fixture: &mut GroupFixture) {
     fixture.await_convergence();
     fixture.stop();
 
-    // No reachable member or file has a record of the second commit.
+    // Take `m1` down and restore everything else, so that no reachable member or file has a record of the second
+    // commit.
     fixture.members[0].forwarder.break_now();
     fixture.restore_directory(&backup);
     (2..=3).for_each(|n| fixture.restore_member(n));
@@ -220,7 +221,8 @@ fn row_must_fit_packet_limit_of_every_member() {
     let insert = "INSERT INTO t VALUES (1, repeat('x', 2000000))";
     let (sqlstate, message) = expect_sql_error(&mut client, insert);
     assert!(sqlstate == "54000" && message.contains("member \"m2\""), "{sqlstate}: {message}");
-    // The followers' open connections keep the low limit, and must be replaced.
+    // Raise the limit on the server. The open connections to the followers keep the low limit, so Atoll must replace
+    // them.
     set_limit(&servers[1], 16);
     run(&mut client, insert);
     poll_until_eq(NO_ROWS, || rows(&mut client, UNHEALTHY_MEMBERS_SQL));

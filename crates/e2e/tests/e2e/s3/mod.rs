@@ -183,7 +183,8 @@ fn keys_preserve_unusual_prefixes() -> TestResult {
         let (referenced_key, unrelated_key) = (format!("{prefix}/{name}"), format!("{prefix}/!other//program"));
         assert!(mock.state().objects.contains_key(&referenced_key), "{referenced_key}");
 
-        // The sweeper, which runs at startup, lists the prefix and deletes only the orphan.
+        // The sweeper, a cleanup job that runs at startup, lists the prefix and deletes only the orphan, which is an
+        // object that no blob refers to.
         let orphan = format!("{prefix}/{}", "f".repeat(32));
         atoll.terminate()?;
         mock.state().objects.extend([(orphan.clone(), vec![]), (unrelated_key.clone(), vec![])]);

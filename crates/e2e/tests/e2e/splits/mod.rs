@@ -1,5 +1,5 @@
-//! Tests that split, merge and salt fragments under load, on every engine and across crashes. Query results must not be
-//! affected.
+//! Tests that split fragments, merge them, and salt keys (spread one key's rows over several buckets) under load, on
+//! every engine and across crashes. Query results must not be affected.
 
 mod load;
 mod twins;
@@ -38,7 +38,8 @@ fn by_range(low: &str, high: &str) -> String {
     )
 }
 
-/// Runs a scenario while clients write and compare the twin tables, then audits the tables.
+/// Runs a scenario while clients write to the tables and compare them with their unfragmented twins. Then audits the
+/// tables.
 fn under_load(server: &dyn Server, scenario: impl FnOnce(&Workload)) {
     let seed = Rng::fresh_seed();
     println!("seed {seed}");

@@ -1,7 +1,7 @@
-//! `/data/…`: access by primary key to the rows of any table that has one.
+//! `/data/…`: access by primary key to the rows of any table that has a primary key.
 //!
-//! Invariant: every row has a path. If a table name or a first key value collides with `query_index` or `scan_range`,
-//! the client percent-encodes one of its characters.
+//! Invariant: every row can be addressed by a URL path. If a table name or a first key value collides with
+//! `query_index` or `scan_range`, the client percent-encodes one of its characters.
 
 pub(super) mod read;
 mod statement;

@@ -1,7 +1,7 @@
 //! Reads under `/data`: a single row, or pages of rows in key order.
 //!
-//! Invariant: pagination is by key, not by offset. A row that exists throughout appears on exactly one page, regardless
-//! of concurrent writes.
+//! Invariant: pagination is by key, not by offset. A row that exists for as long as the client is paging appears on
+//! exactly one page, regardless of concurrent writes.
 
 #![expect(unused_qualifications, reason = "triggered by the code that utoipa derives for `Paging`")]
 

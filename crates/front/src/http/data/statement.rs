@@ -53,7 +53,8 @@ impl<'a> Statement<'a> {
         self.conditions.push(format!("{} {operator} {value}", quote_identifier(&column.name)));
     }
 
-    /// Restricts the statement to rows after a key. `values` holds the key columns that follow the prefix in `fixed`.
+    /// Restricts the statement to rows after a key. `values` holds the values of the key columns that follow the prefix
+    /// in `fixed`.
     pub(super) fn start_after(&mut self, values: Vec<String>) {
         let names: Vec<String> =
             self.key[self.fixed.len()..].iter().map(|column| quote_identifier(&column.name)).collect();

@@ -91,8 +91,8 @@ impl Catalog {
     pub(super) fn replace_table(&mut self, name: &str, from: &str) -> Result<()> {
         let (new, old) = (self.table_named(name)?.id, self.table_named(from)?.id);
         self.transfer_sequences(name, from)?;
-        // Views refer to the table by name, so they are valid again after the rename. Remove them temporarily, because
-        // they would block both the drop and the rename.
+        // The text of a view refers to the table by name, so it is valid again once the replacement has been renamed.
+        // Remove the views temporarily, because they would block both the drop and the rename.
         let readers: Vec<_> = self.views.values().filter(|view| view.depends_on.contains(&old)).cloned().collect();
         self.views.retain(|_, view| !view.depends_on.contains(&old));
         self.drop_table(from, false)?;

@@ -28,7 +28,7 @@ impl Catalog {
     /// Returns the default sites for a table that has one fragment and no explicit replica count.
     pub(super) fn default_sites_for_unfragmented(&self, table: &Table) -> Vec<SiteId> {
         match table.leaderless() {
-            // An explicit topology may route through any site.
+            // Explicit replication edges may name any site, so use all embedded sites.
             Some(LeaderlessOptions { topology: Topology::Edges(_), .. }) => self.embedded_sites(),
             Some(options) => self.default_sites(options.write_quorum.max(options.read_quorum).max(2)),
             None => self.default_sites(2),

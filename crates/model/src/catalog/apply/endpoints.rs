@@ -54,7 +54,7 @@ impl Catalog {
         self.names.remove(&endpoint.definition.name());
     }
 
-    /// Creates the table of stored responses, unless it exists.
+    /// Creates the table that stores the responses to requests with an `Idempotency-Key`, unless it exists.
     pub(super) fn create_response_table(&mut self) -> Result<()> {
         if self.table(RESPONSES_TABLE).is_some() {
             return Ok(());

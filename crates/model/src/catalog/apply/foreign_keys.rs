@@ -10,7 +10,7 @@ use crate::{ColumnId, Error, ErrorKind, Fragmentation, RelationId, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The function of a row's columns that determines its fragment. Rows with equal locations are co-located.
+/// The rule that determines a row's fragment from its columns. Rows with equal locations are co-located.
 #[derive(PartialEq)]
 enum RowLocation {
     /// The table's only fragment.
@@ -136,7 +136,8 @@ impl Catalog {
         }
         match (child_location, parent_location) {
             (RowLocation::ByColumns(a, cs), RowLocation::ByColumns(b, ps)) => {
-                // Each table distributes the rows of a salted key by its own primary key.
+                // The rows of a salted key are spread over several fragments by each table's own primary key, so a
+                // child row and its parent row may be in different fragments.
                 a == b
                     && !child.fragments.are_salted()
                     && cs.len() == ps.len()
@@ -160,8 +161,8 @@ impl Catalog {
             Fragmentation::Derived { parent, column, parent_column, direct: false } => {
                 RowLocation::WithParentRow { parent: *parent, parent_column: *parent_column, column: *column }
             }
-            // The parent's rule applies directly to this column. Follow the chain up to the table that defines the
-            // rule.
+            // The table is directly derived: the parent's fragmentation rule applies to this column's value. Follow the
+            // chain of parents up to the table that defines the rule.
             Fragmentation::Derived { parent, column, .. } => match self.tables.get(parent).map(|p| self.location(p)) {
                 Some(RowLocation::ByColumns(root, _)) => RowLocation::ByColumns(root, vec![*column]),
                 _ => RowLocation::SingleFragment(*parent),
@@ -176,8 +177,9 @@ impl Catalog {
             .flat_map(move |t| t.foreign_keys.iter().filter(move |k| k.parent == parent).map(move |k| (t, k)))
     }
 
-    /// Adds the index and foreign key that an indirectly derived table needs, unless they are already declared. The
-    /// foreign key prevents the deletion of referenced parent rows, and the index makes that check fast.
+    /// Adds the index and foreign key that an indirectly derived table needs, unless they are already declared. In such
+    /// a table, a row's fragment is found by looking up its parent row. The foreign key prevents the deletion of
+    /// referenced parent rows, and the index makes that check fast.
     pub(super) fn add_derivation_constraints(&mut self, table: &mut Table) -> Result<()> {
         let Fragmentation::Derived { parent, column, parent_column, direct: false } = table.fragmentation else {
             return Ok(());

@@ -107,7 +107,7 @@ impl Catalog {
     }
 
     fn hash_fragments(&mut self, table: &mut Table, count: Option<u32>, sites: &[SiteId], replicas: u32) -> Result<()> {
-        // There are at most `limits::MAX_SITES` sites.
+        // The cast cannot overflow, because there are at most `limits::MAX_SITES` sites.
         let modulus = count.unwrap_or(sites.len() as u32);
         if modulus == 0 || modulus as usize > limits::MAX_FRAGMENTS {
             return Err(Error::new(

@@ -47,8 +47,8 @@ impl Catalog {
 
     /// Checks the invariants of this module.
     pub(super) fn check_groups(&self, before: &Catalog) -> Result<()> {
-        // Check only new or altered groups. When a standalone server becomes a cluster, the embedded members of its
-        // existing groups are all on one node.
+        // Check only new or altered groups. An existing group may legitimately fail the check: when a standalone server
+        // becomes a cluster, the embedded members of its groups are all on one node.
         let is_changed = |group: &&Site| before.sites.get(&group.id).is_none_or(|old| old.options != group.options);
         self.groups().filter(is_changed).try_for_each(|group| self.check_members(group))?;
         let group_members: BTreeMap<SiteId, Vec<SiteId>> =

@@ -16,7 +16,8 @@ use std::sync::Arc;
 const FIRST_RESERVED_INDEX: u16 = 0xFF00;
 
 impl Catalog {
-    /// Adds the siblings column to a new table with `conflict = 'vector'`, unless the table declares it.
+    /// Adds the siblings column, which holds a row's concurrent versions, to a new table with `conflict = 'vector'`,
+    /// unless the table declares that column.
     pub(super) fn add_siblings_column(&mut self, table: &mut Table) -> Result<()> {
         let has_siblings = table.leaderless().is_some_and(|options| options.conflict == Conflict::Vector);
         if !has_siblings || table.position_of(SIBLINGS_COLUMN).is_some() {
@@ -85,7 +86,8 @@ impl Catalog {
                 return Err(unsupported_feature_error(table, &feature, "Only embedded sites store row versions.")
                     .hint("Specify embedded sites using WITH (sites = '…')."));
             }
-            // Skip existing fragments unless the options changed, so that a permanently lost replica can be replaced.
+            // Skip existing fragments unless the options changed. A fragment that has permanently lost a replica may
+            // have too few for its quorums, which must not block the replacement of that replica.
             if !has_new_options && old.is_some_and(|old| old.fragment_position(fragment.id).is_some()) {
                 continue;
             }

@@ -12,7 +12,7 @@ pub(super) const MAX_INDEXES: usize = 256;
 pub(super) const MAX_CONSTRAINTS: usize = 1024;
 /// Maximum number of fragments in a table.
 pub(super) const MAX_FRAGMENTS: usize = 4096;
-/// Maximum number of buckets for a salted key.
+/// Maximum number of buckets (fragments) that the rows of a salted key are spread over.
 pub(super) const MAX_BUCKETS: u32 = 64;
 /// Maximum number of values in a list fragment.
 pub(super) const MAX_LIST_VALUES: usize = 65_536;

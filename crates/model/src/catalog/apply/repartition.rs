@@ -1,7 +1,7 @@
 //! Applies the steps of a repartition (a split or merge) to all co-located tables.
 //!
-//! Invariant: target fragments are built from the table definitions as of the start of the repartition. Any other
-//! change to one of these tables aborts it.
+//! Invariant: the target fragments (the new fragments that will replace the source fragments) are built from the table
+//! definitions as of the start of the repartition. Any other change to one of these tables aborts the repartition.
 
 use super::limits;
 use super::repartition_plan::{RepartitionPlan, prerequisite_error};

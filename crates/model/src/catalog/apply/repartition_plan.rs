@@ -1,10 +1,12 @@
-//! Plans the target fragments of a split, a merge or a salted key: their bounds, names and sites.
+//! Plans the target fragments of a split, a merge or a salted key: their bounds, names and sites. The target fragments
+//! are the new fragments that replace the source fragments. Salting spreads the rows of one hot key over several
+//! fragments, called buckets.
 //!
 //! Invariants:
 //! - The first target fragment stays on the sites of the first source fragment.
-//! - The rows of a declared fragment stay on the declared sites.
-//! - Other targets use site sets that the table already uses. They therefore have as many replicas as their siblings,
-//!   on engines that can store the table.
+//! - The rows of a fragment declared with `PARTITION OF` stay on the declared sites.
+//! - Other targets use site sets that the table already uses. They therefore have as many replicas as the table's other
+//!   fragments, on engines that can store the table.
 
 use super::create::value_has_type;
 use super::fragments::check_hash;

@@ -1,7 +1,8 @@
 //! Online changes to the replicas of a fragment: moves, and marking replicas stale while their site is down.
 //!
 //! Invariants:
-//! - A fragment always has a serving replica. A site appears in at most one of `replicas`, `joining` and `behind`.
+//! - A fragment always has a serving replica. A site appears in at most one of `replicas`, `joining` and
+//!   `stale_replicas`.
 //! - Corresponding fragments of co-located tables always have their serving replicas on the same sites, so they are
 //!   moved, marked stale and restored together.
 //! - A table's definition cannot change while one of its replicas may be stale, so constraints are never built on stale
@@ -223,8 +224,8 @@ impl Catalog {
         CatalogVersion(self.version.0 + 1)
     }
 
-    /// Returns true if [`CatalogCommand::MarkSiteStale`](crate::CatalogCommand::MarkSiteStale) would mark a replica on `site`
-    /// stale. `lost` means that the site has failed permanently.
+    /// Returns true if [`CatalogCommand::MarkSiteStale`](crate::CatalogCommand::MarkSiteStale) would mark a replica on
+    /// `site` stale. `lost` means that the site has failed permanently.
     pub fn can_mark_site_stale(&self, site: SiteId, lost: bool) -> bool {
         self.tables.values().any(|t| t.fragments.iter().any(|f| can_mark_stale(t, f, site, lost)))
     }

@@ -34,7 +34,8 @@ impl Catalog {
         move_entry(&mut self.access.lists, old, new);
         move_entry(&mut self.comments, old, new);
 
-        // Copy only the objects that refer to the sequence, because a copied table stays locked until the commit.
+        // Copy only the objects that refer to the sequence. A copied table counts as changed, so it stays locked until
+        // the commit.
         let generators = [Some(Generated::ByDefault(old)), Some(Generated::Always(old))];
         let uses = |column: &Column| generators.contains(&column.generated);
         for table in self.tables.values_mut().filter(|table| table.columns.iter().any(uses)) {

@@ -109,7 +109,8 @@ impl Catalog {
         self.role_named(role)?;
         self.role_named(member)?;
         self.role_named(grantor)?;
-        // Follow only explicit memberships. A superuser is implicitly a member of every role.
+        // Follow only explicit memberships when looking for a cycle, because a superuser is implicitly a member of
+        // every role.
         if self.reachable_roles(role, |_| true).contains(member) {
             return Err(Error::new(
                 ErrorKind::InvalidGrant,

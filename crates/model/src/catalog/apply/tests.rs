@@ -223,7 +223,7 @@ fn view(name: &str, query: &str, depends_on: &[&str]) -> CatalogCommand {
     }
 }
 
-/// Returns part of the news schema: `users`, fragmented by region, and `reads`, derived from it.
+/// Returns part of the example schema of a news site: `users`, fragmented by region, and `reads`, derived from `users`.
 fn news_schema() -> Script {
     let mut s = Script::new();
     s.create(with_fragmentation(table("users", "uid text key, region text"), NewFragmentation::List("region".into())));
@@ -388,7 +388,7 @@ fn detects_co_located_foreign_keys() {
     assert_eq!(co_location_of("visits"), ["visits_uid_fkey beside", "visits_n_fkey apart", "visits_uid_fkey1 beside"]);
     assert_eq!(co_location_of("likes"), ["likes_aid_fkey apart", "likes_code_fkey apart", "likes_uid_fkey beside"]);
     assert_eq!(co_location_of("entries"), ["entries_up_fkey apart"]);
-    // The table has one fragment, but its hash fragmentation could produce more.
+    // Not co-located: the table has only one fragment now, but it is fragmented by hash and could be split.
     assert_eq!(co_location_of("tree"), ["tree_up_fkey apart"]);
     let errors = [
         s.create_error(with_foreign_key(table("t", "tag text"), new_foreign_key(&["tag"], "spread", &["tag"]))),

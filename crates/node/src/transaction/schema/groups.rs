@@ -1,7 +1,7 @@
 //! Schema changes that involve replica groups.
 //!
 //! Invariants: a group's definition is committed before any replica is placed in it, because only a committed group has
-//! a driver. The definition is committed only if the group would be able to serve.
+//! a driver to run its replicated log. The definition is committed only if the group would be able to serve.
 
 use crate::context::NodeContext;
 use crate::groups::{GroupDraft, Roster};

@@ -1,4 +1,5 @@
-//! Schema changes: applies a catalog command to the transaction's overlay and prepares the sites for it.
+//! Schema changes: applies a catalog command to the transaction's uncommitted copy of the catalog, and prepares the
+//! sites for it.
 //!
 //! Invariants: one transaction at a time changes the catalog. It locks the affected tables exclusively, so no row is
 //! written with an outdated definition.
@@ -79,7 +80,7 @@ impl SchemaChange<'_> {
         self.groups.check_groups(&ddl.current, &next, &command).await?;
         let next = Arc::new(next);
         match command {
-            // Target fragments get their storage when the repartition starts, and nothing else changes.
+            // The target fragments of a split or merge get their storage when it starts. No other storage changes.
             CatalogCommand::Repartition { .. } => self.storage.define_targets(&ddl.current, &next).await?,
             _ => self.storage.define_replicas(&ddl.current, &next).await?,
         }
@@ -99,8 +100,8 @@ impl SchemaChange<'_> {
         Ok(())
     }
 
-    /// Checks that the only participant that stores each truncated fragment is reachable. Otherwise its node could keep
-    /// serving the old rows in minority mode ([`crate::minority`]).
+    /// For each truncated fragment that is stored at a single participant, checks that this participant is reachable.
+    /// Otherwise its node could keep serving the old rows while cut off from the majority ([`crate::minority`]).
     async fn check_truncated_sites_reachable(&self, catalog: &Catalog, command: &CatalogCommand) -> Result<()> {
         let tables = match command {
             CatalogCommand::Truncate { tables, .. } => tables.as_slice(),

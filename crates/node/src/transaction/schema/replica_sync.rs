@@ -47,8 +47,8 @@ impl ReplicaSync<'_> {
                 | CatalogCommand::MarkSiteDataLost { .. }
                 | CatalogCommand::Rejoin { .. }
                 | CatalogCommand::AlterTable { change: TableChange::SetLeaderless(_), .. } => {}
-                // All replicas of some fragment are unreachable, so its rows are effectively lost. Without this
-                // exception, their nodes could never be removed.
+                // All replicas of some fragment are unreachable, so its rows are effectively lost. Allow the table to
+                // be dropped without synchronization. Otherwise the nodes of those replicas could never be removed.
                 CatalogCommand::DropTable { .. } if table.fragments.iter().any(is_unreachable) => {}
                 CatalogCommand::PromoteReplica { fragment, .. } => {
                     self.converge_replicas(table, Some(fragment)).await?

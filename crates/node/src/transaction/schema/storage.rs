@@ -62,7 +62,7 @@ impl StorageChange<'_> {
         Ok(())
     }
 
-    /// Creates the storage for target fragments that are new in `next`.
+    /// Creates the storage for the target fragments of a split or merge that starts in `next`.
     pub(super) async fn define_targets(&self, previous: &Catalog, next: &Catalog) -> Result<()> {
         let is_new =
             |table: &&Arc<Table>| previous.tables.get(&table.id).is_some_and(|old| old.target_fragments().is_empty());
@@ -137,7 +137,8 @@ impl StorageChange<'_> {
     ) -> Result<Chunks> {
         let replica = route::first_replica(table, fragment_index)?;
         let branch = self.branches.branch_at(replica.site).await?;
-        // In `ReadCommitted`, take a new snapshot. The stricter levels reject DDL on a newer catalog anyway.
+        // In `ReadCommitted`, take a new snapshot. The stricter isolation levels reject DDL anyway if the catalog has
+        // changed since the transaction began.
         branch.begin_statement();
         scan_columns(&*branch, &replica, index, positions)
     }

@@ -72,7 +72,8 @@ impl BackfillWriter<'_> {
         let mut rows = Vec::with_capacity(keys.len());
         for (locked, key) in locked.into_iter().zip(keys) {
             rows.push(match locked.row {
-                // An older snapshot does not show rows that were inserted after it.
+                // Look the key up again in the latest data, because the transaction's snapshot does not show rows that
+                // were inserted after it was taken.
                 None if self.options.isolation != Isolation::ReadCommitted => {
                     branch.find_unique(replica, None, key, LockMode::Exclusive).await?
                 }
@@ -84,8 +85,8 @@ impl BackfillWriter<'_> {
 
     /// Waits for partially applied commits that span a replica under backfill and the first serving replica.
     ///
-    /// The previous holder of a row lock may have committed on one of the two replicas but not yet on the other. There,
-    /// its new rows are still invisible, so a row lock cannot wait for them.
+    /// The previous holder of a row lock may have committed on one of the two replicas but not yet on the other. On
+    /// that other replica its new rows are still invisible, so trying to lock them would not wait for the commit.
     pub(crate) async fn wait_for_partial_commits(&self, replica: &Replica) -> Result<()> {
         let fragment_index = replica.table.fragment_position(replica.fragment);
         let first = route::first_replica(&replica.table, fragment_index.unwrap_or_default())?;

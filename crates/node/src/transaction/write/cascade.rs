@@ -4,9 +4,9 @@
 //! deletes the parent or changes its key holds an exclusive lock. Once the parent has been written, every child is
 //! therefore either committed or written by this transaction.
 //!
-//! Children are searched in both the transaction's snapshot and a new one, because the statement's snapshot may be
-//! older than the newest child. They are then locked. The lock returns each row's current version, and fails with 40001
-//! if the isolation level requires it.
+//! Child rows are searched for in both the transaction's snapshot and a new one, because the statement's snapshot may
+//! be older than the newest child. The rows found are then locked. Locking returns each row's current version, and
+//! fails with 40001 if the isolation level requires it.
 
 use super::{ParentChange, PlacedChange, Writer};
 use crate::indexed_catalog::{Dependents, IndexedCatalog};
@@ -192,7 +192,8 @@ impl Cascades<'_> {
 fn moved_to(table: &Table, child: &Table, parent_change: &ParentChange) -> Option<usize> {
     let Fragmentation::Derived { parent, parent_column, direct: false, .. } = child.fragmentation else { return None };
     let position = table.position(parent_column).filter(|_| parent == table.id)?;
-    // If the value changes, the foreign key implied by the derivation determines the action.
+    // If the referenced value changes, the child rows do not simply move. The foreign key by which the child table is
+    // derived from its parent determines the action.
     let keeps_value = parent_change.old[position].matches(&parent_change.new.as_ref()?[position]);
     parent_change.to.filter(|to| keeps_value && *to != parent_change.from)
 }
@@ -243,8 +244,8 @@ impl<'a> ChildSearch<'a> {
         mode: LockMode,
     ) -> Result<Vec<(usize, Row)>> {
         let positions: Vec<usize> = columns.iter().filter_map(|c| child.position(*c)).collect();
-        // Determine the participants at which a child's writer may have locked the parent row, which may have moved
-        // since.
+        // Determine the participants at which a transaction that wrote a child row may have locked the parent row. The
+        // parent row may have moved since.
         let lock_participants = if is_co_located {
             vec![self.writer.node.sites.participant(route::first_replica(parent, fragment_index)?.site)?]
         } else {
@@ -275,8 +276,8 @@ impl<'a> ChildSearch<'a> {
         Ok(child_rows)
     }
 
-    /// Opens a branch that sees the latest commits. First waits for transactions that have released the parent row at
-    /// its participant but not yet committed at the child's.
+    /// Opens a branch that sees the latest commits. First waits for transactions that have committed at the parent
+    /// row's participant, releasing their lock on it, but have not yet committed at the child's participant.
     async fn open_latest(&self, lock_participants: &[ParticipantId], replica: &Replica) -> Result<Arc<dyn Branch>> {
         let site = self.writer.node.sites.get(replica.site)?.site;
         let participant = site.participant();

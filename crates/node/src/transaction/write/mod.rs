@@ -206,8 +206,8 @@ impl Writer<'_> {
         let target_changes = target_writes(table, &placed)?;
         self.apply_placed(table, placed).await?;
         self.constraints.check_unique(&checks).await?;
-        // Write the targets only after the uniqueness check, because the target of a merge cannot hold a duplicate from
-        // two sources.
+        // Write to the target fragments of a split or merge only after the uniqueness check, because the target of a
+        // merge cannot hold two rows with the same unique value from its two sources.
         if let Some(changes) = target_changes {
             Box::pin(self.targets.write_targets(table, changes)).await?;
         }

@@ -1,5 +1,5 @@
-//! Tests lost and restored disks, before and after splits. Uses three replicators with one store each, over an
-//! in-memory network.
+//! Tests leaderless replicas on lost and restored disks, before and after splits. Uses three replicators with one store
+//! each, over an in-memory network.
 //!
 //! Invariant: while an intact replica exists, no row is lost, and a replica that is marked stale returns all rows or an
 //! error. If a damaged replica is not marked stale, the other replicas detect the data loss before a split or merge can
@@ -261,7 +261,7 @@ impl Drop for Cluster {
     }
 }
 
-/// The low bits of the seed enumerate the scenarios; the rest is random.
+/// Runs one scenario. The low three bits of the seed select the kind of scenario, and the other choices are random.
 async fn run_disk_loss_scenario(seed: u64) -> Result<()> {
     let (is_split_first, is_blank, mark_stale) = (seed & 1 == 0, seed & 2 == 0, seed & 4 == 0);
     let (mut rng, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::new().await?);

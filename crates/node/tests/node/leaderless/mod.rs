@@ -10,7 +10,7 @@
 //! - No value is visible that a causally later write has overwritten.
 //! - Counters are exact.
 //!
-//! `ATOLL_LEADERLESS_SEEDS` sets the number of schedules.
+//! `ATOLL_LEADERLESS_SEEDS` sets the number of random schedules to run.
 
 mod disks;
 mod simulation;

@@ -1,5 +1,5 @@
-//! Simulates three replicas and a stand-in (a site that stores a replica's log for hinted handoff) under a random
-//! schedule. A model tracks the writes that each has applied.
+//! Simulates three replicas of a leaderless table and a stand-in (a site that stores a replica's log for hinted
+//! handoff) under a random schedule. A model tracks the writes that each of them has applied.
 
 use atoll_adapters::site::embedded::EmbeddedEngine;
 use atoll_model::leaderless::{
@@ -54,7 +54,8 @@ pub(super) struct ScenarioCounts {
     pub(super) stand_in_transfers: usize,
 }
 
-/// An acknowledged write. It set the row's value to its own index, and added 1 to the counter.
+/// An acknowledged write. It set the row's value to the write's index in the list of all writes, and added 1 to the
+/// row's counter.
 struct Write {
     key: usize,
     site: usize,
@@ -131,7 +132,7 @@ pub(super) fn table(conflict: Conflict) -> Result<Arc<Table>> {
 
 impl Simulation {
     pub(super) fn new(seed: u64, conflict: Conflict, defect: Defect) -> Result<Simulation> {
-        // Prefer a memory file system, because there are thousands of commits and none must be durable.
+        // Prefer a memory file system, because there are thousands of commits and none needs to be durable.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
         let directory = directory.map_err(|error| Error::internal(error.to_string()))?;
         let store = Store::open(directory.path(), StoreOptions { disk_reserve: 0, ..StoreOptions::default() })?;
@@ -325,7 +326,7 @@ impl Simulation {
             return self.engine.mark_invalid(&self.replica(source)).await;
         }
         // A replica that has lost its disk looks new until it detects the loss. A replica under backfill does not pull
-        // from such a source, because the source has none of its earlier writes.
+        // from such a source, because the source no longer has any of the writes that it had before.
         if !allocation_status(source).is_complete(self.progress(source)?.role)
             && self.progress(source)?.role != ReplicaRole::StandIn
         {

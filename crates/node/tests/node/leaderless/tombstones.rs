@@ -1,5 +1,5 @@
-//! Tombstone purging in cases that the seeded simulation cannot reach: concurrent with a writer, before a restart, and
-//! with clock skew.
+//! Tombstone purging on leaderless replicas, in cases that the seeded simulation cannot reach: concurrent with a
+//! writer, before a restart, and with clock skew.
 
 use super::simulation::table;
 use atoll_adapters::site::embedded::EmbeddedEngine;

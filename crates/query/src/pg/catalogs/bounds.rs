@@ -1,8 +1,9 @@
 //! Redacts fragment bounds according to the session's privileges.
 //!
-//! Invariant: a bound that may have been taken from a row (a split point or a salted key) is shown only to roles that
-//! can read those rows. Bounds that were declared with `PARTITION OF` are public, as in PostgreSQL, until the table's
-//! fragments first change, because the catalog does not record which bounds were declared.
+//! Invariant: a bound that may have been taken from a row (a split point, or a hot key that was salted across several
+//! fragments) is shown only to roles that can read those rows. Bounds that were declared with `PARTITION OF` are
+//! public, as in PostgreSQL, but only until the table is first repartitioned. After that they are hidden too, because
+//! the catalog does not record which bounds were declared.
 
 use super::table::RowContext;
 use crate::pg::functions::definitions as def;

@@ -1,6 +1,7 @@
 //! `atoll.fragments`: bounds, sites, size and load.
 //!
-//! Invariant: hot keys are row values, so they are shown only to roles that may read the table.
+//! Invariant: hot keys (the most frequently accessed keys of a fragment) are row values, so they are shown only to
+//! roles that may read the table.
 
 use super::table::{RowContext, SystemTableDefinition, o, t, table};
 use crate::pg::functions::json_text;

@@ -1,4 +1,4 @@
-//! Views of replica groups and their members, as reported by the group drivers.
+//! Views of replica groups and their members, as reported by the task that drives each group's protocol.
 
 use super::table::{AsyncRowContext, SystemTableDefinition, async_table, optional_text, t, texts, time};
 use crate::rows::number;

@@ -1,8 +1,8 @@
-//! `atoll.maps`: the shard maps that a driver uses to locate rows.
+//! `atoll.maps`: the shard maps that a client driver uses to locate rows.
 //!
-//! Invariant: a map is the table's catalog entry, so a driver locates rows with the same code as the nodes. It is
-//! visible only to roles with a privilege on the table. If any bounds are hidden from the role, the map names no sites,
-//! so the driver sends statements to any node.
+//! Invariant: a map is the table's catalog entry, so a driver locates rows with the same code as the nodes. A map is
+//! visible only to roles with a privilege on the table. If any fragment bounds are hidden from the role, the map names
+//! no sites, so the driver sends statements to any node.
 
 use super::bounds;
 use super::table::{RowContext, SystemTableDefinition, t, table as define};

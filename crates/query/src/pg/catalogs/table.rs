@@ -28,9 +28,9 @@ pub struct RowContext<'a> {
     pub catalog: &'a Catalog,
     /// The cluster, for statistics.
     pub cluster: &'a Arc<dyn Cluster>,
-    /// The columns of each view. Filled only for tables with [`Definition::with_views`].
+    /// The columns of each view. Filled only for tables defined with [`SystemTableDefinition::with_views`].
     pub views: BTreeMap<RelationId, Vec<(String, SqlType)>>,
-    /// The load of each fragment. Filled only for tables with [`Definition::with_loads`].
+    /// The load of each fragment. Filled only for tables defined with [`SystemTableDefinition::with_loads`].
     pub loads: BTreeMap<FragmentId, FragmentLoad>,
     /// The session's settings.
     pub settings: Vec<(&'static str, String)>,

@@ -144,7 +144,8 @@ async fn count_events(
     let txn = cluster.begin(BranchOptions { read_only: true, ..BranchOptions::default() });
     txn.begin_statement().await.ok()?;
     let mut smallest_id: Option<String> = None;
-    // The queue and dead-letter tables of a Kafka consumer have no event ID column.
+    // Fall back to the first column, because the queue and dead-letter tables of a Kafka consumer have no event ID
+    // column.
     let (key, mut count) = (table.position_of(EVENT_ID).unwrap_or(0), 0);
     for (fragment_index, fragment) in table.fragments.iter().enumerate() {
         let request = ScanRequest {

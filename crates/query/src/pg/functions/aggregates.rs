@@ -31,8 +31,9 @@ struct CoercingAggregate {
     aliases: Vec<String>,
 }
 
-/// The internal name of `sum`. If a query also has a DISTINCT aggregate, DataFusion's optimizer rewrites any function
-/// named "sum" into a sum of sums, and assumes that both have the same type.
+/// The internal name of `sum`. A different name avoids a DataFusion rewrite: if a query also has a DISTINCT aggregate,
+/// the optimizer turns any function named "sum" into a sum of sums, and assumes that the inner and outer sums have the
+/// same type.
 const SUM: &str = "exact_sum";
 
 /// Returns `sum` and `avg`.

@@ -190,8 +190,8 @@ pub fn partition_key(table: &Table) -> Option<String> {
     })
 }
 
-/// Returns a table's effective replication. It is quorum if all serving replicas are stored on replica groups,
-/// regardless of the declaration.
+/// Returns a table's effective replication mode. The mode is `quorum` if all serving replicas are stored on replica
+/// groups, regardless of the mode that the table declares.
 pub fn replication(catalog: &Catalog, table: &Table) -> Replication {
     let mut sites = table.fragments.iter().flat_map(|fragment| &fragment.replicas).peekable();
     let is_stored_on_groups = sites.peek().is_some() && sites.all(|site| catalog.is_group(*site));

@@ -110,7 +110,8 @@ fn shift(call: &Call<'_>, args: &[Value], sign: i64) -> Result<Value> {
     })
 }
 
-/// Adds the months (clamping the day to the month's length) and then the days in local time, and then the time part.
+/// Adds an interval to a timestamp in three steps: the months (clamping the day to the month's length), the days, and
+/// the time part. Months and days are added in local time.
 pub(super) fn add_interval(mut t: i64, by: Interval, sign: i64, zone: &Zone) -> Result<i64> {
     let out_of_range = || Error::new(ErrorKind::DatetimeOverflow, "timestamp out of range");
     let on_day = |days: i64, local: i64| days.checked_mul(DAY).and_then(|t| t.checked_add(local.rem_euclid(DAY)));

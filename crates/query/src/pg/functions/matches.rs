@@ -1,5 +1,6 @@
-//! Regular expression matching with PostgreSQL's match lengths. The `regex` crate finds where a match starts, but it
-//! prefers the first alternative and applies greediness per quantifier.
+//! Regular expression matching with PostgreSQL's match lengths. The `regex` crate finds where a match starts. It can
+//! choose a different end than PostgreSQL, because it prefers the first alternative and applies greediness per
+//! quantifier.
 //!
 //! Invariant: as in PostgreSQL's manual (9.7.3.5), a match starts at the earliest possible position and is the longest
 //! one from there. It is the shortest one if the pattern has no alternation and its first quantifier is non-greedy.

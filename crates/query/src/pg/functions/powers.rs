@@ -14,8 +14,8 @@ const DIGITS: u32 = 100;
 /// The value 1 at the working scale.
 static UNIT: LazyLock<BigInt> = LazyLock::new(|| power_of_ten(DIGITS));
 
-/// Fractional bits used in series, where shifting is faster than division. A result has 38 decimal digits, and scaling
-/// an exponential by a power of two needs as many again.
+/// Number of fractional bits in the binary fixed-point values that series use, because shifting is faster than
+/// dividing. A result has 38 decimal digits, and scaling an exponential by a power of two needs as many again.
 const BITS: usize = 288;
 
 static LN_2: LazyLock<BigInt> = LazyLock::new(|| artanh(&((BigInt::from(1) << BITS) / 3)) << 1);
@@ -121,7 +121,7 @@ fn artanh(z: &BigInt) -> BigInt {
     let (mut power, mut sum) = (z.clone(), z.clone());
     for odd in (3u32..).step_by(2) {
         power = (power * &square) >> BITS;
-        // Shifting a negative value converges to -1, not 0.
+        // Stop at magnitude 1 rather than 0, because repeatedly shifting a negative value converges to -1.
         if power.bits() <= 1 {
             break;
         }
@@ -212,7 +212,8 @@ pub(super) fn power(base: &Fixed, exponent: &Fixed) -> Result<Fixed> {
     let small_exponent =
         integer_exponent.as_ref().and_then(|n| i32::try_from(n).ok()).filter(|n| n.unsigned_abs() <= 38);
     let result = match small_exponent {
-        // Multiply exactly. Only small integer powers can fall exactly on a rounding tie, which a logarithm would miss.
+        // Multiply exactly. Only small integer powers can fall exactly on a rounding tie, and computing them through a
+        // logarithm could round such a tie the wrong way.
         Some(n) => {
             // Keep the product nonzero, so that it can be used as a divisor.
             let epsilon = Fixed(1.into());

@@ -136,7 +136,8 @@ const SESSION_FUNCTIONS: [&str; 30] = [
     "pg_indexes_size",
     "pg_database_size",
     "pg_tablespace_size",
-    // A subquery may call any of these functions, so the function that evaluates subqueries is included.
+    // A subquery may call a session-dependent function, so the function that evaluates subqueries also counts as
+    // session-dependent.
     crate::read::APPLY_FUNCTION,
     "pg_backend_pid",
     "txid_current",

@@ -42,7 +42,7 @@ pub(super) fn check_batch_size(bytes: usize) -> atoll_model::Result<()> {
 /// 54000.
 pub(super) fn check_arguments(args: &[ColumnarValue], rows: usize) -> atoll_model::Result<()> {
     let size = |arg: &ColumnarValue| match arg {
-        // A list may be a slice of a much larger buffer.
+        // Count only the list's own elements, because a list may be a slice of a much larger buffer.
         ColumnarValue::Scalar(ScalarValue::List(list)) => bytes(&leaf_values(list.values())).saturating_mul(rows),
         ColumnarValue::Scalar(value) => value.size().saturating_mul(rows),
         ColumnarValue::Array(array) => bytes(&leaf_values(array)),
@@ -236,8 +236,8 @@ impl ScalarUDFImpl for SizeChecked {
     }
 }
 
-/// Delimiters of `string_agg` up to this length are not checked separately. The memory pool counts only the collected
-/// values.
+/// Delimiters of `string_agg` up to this length need no size check. Longer ones do, because the memory pool counts only
+/// the collected values and not the delimiters.
 const SHORT_DELIMITER: usize = 64;
 
 /// DataFusion's `string_agg`, with a limit on the bytes that a long delimiter adds.

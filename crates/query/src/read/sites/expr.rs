@@ -224,7 +224,8 @@ impl Scope<'_> {
         let supported = match (function, argument.as_ref().map(SiteExpr::ty)) {
             (_, None) => true,
             (Aggregate::Count, Some(ty)) => !distinct || is_comparable(&ty),
-            // Floating-point sums are allowed, because they depend on row order even within one engine.
+            // Floating-point sums may be pushed down although engines can round them differently, because their result
+            // depends on row order even within one engine.
             (Aggregate::Sum, Some(ty)) => is_number(&ty) && !distinct,
             (Aggregate::Min | Aggregate::Max, Some(ty)) => {
                 is_comparable(&ty) && !matches!(ty, SqlType::Bool | SqlType::Uuid | SqlType::Bytea)

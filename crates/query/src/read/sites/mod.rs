@@ -188,8 +188,8 @@ impl SitePushdown<'_> {
         node.map_children(|child| self.convert(child, blocker.clone()).map(Transformed::yes)).map(|t| t.data)
     }
 
-    /// Adds the filter conditions that the site can evaluate to a block. The filter stays above and still evaluates all
-    /// conditions.
+    /// Adds to a block the filter conditions that the site can evaluate. The filter node stays above the site query and
+    /// still evaluates all conditions.
     fn with_conditions(&self, mut block: QueryBlock, filter: &Filter) -> QueryBlock {
         let schema = filter.input.schema();
         for condition in split_conjunction(&filter.predicate) {

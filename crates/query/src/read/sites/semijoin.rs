@@ -12,8 +12,8 @@ use datafusion::physical_expr::expressions::{BinaryExpr, Column, DynamicFilterPh
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use std::sync::Arc;
 
-/// Limits on the number and total size of the build-side values that are passed to the probe side. Beyond these, the
-/// statement may be larger than the rows that it saves.
+/// Limits on the number and total size of the build-side values that are passed to the probe side. Beyond these limits,
+/// sending the values may cost more than shipping the rows that they would eliminate.
 pub(in crate::read) const MAX_SEMIJOIN_VALUES: usize = 5000;
 pub(in crate::read) const MAX_SEMIJOIN_BYTES: usize = 256 << 10;
 
@@ -66,7 +66,8 @@ fn condition(outputs: &[Output], part: &Arc<dyn PhysicalExpr>) -> Option<SiteExp
         _ => return None,
     };
     let column = column(outputs, comparison.left())?;
-    // Text ranges eliminate few rows, and the site's indexes do not use the required ordering.
+    // Skip range conditions on text. They eliminate few rows, and they compare by bytes, which is not the order of the
+    // site's indexes.
     if is_text(&column.ty()) && op != Comparison::Equal {
         return None;
     }

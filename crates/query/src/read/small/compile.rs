@@ -1,7 +1,7 @@
-//! Compiles an optimized plan into the operators of a small plan.
+//! Compiles an optimized plan into the operators of a small plan (the fast path for queries that read few rows).
 //!
 //! Invariant: only the nodes listed here are accepted. Volatile expressions are rejected, so evaluating the query again
-//! after a fallback is not observable.
+//! after a fallback to the general path is not observable.
 
 use super::formula::Formula;
 use super::group::{AggregateCall, Group};

@@ -1,7 +1,7 @@
-//! Expressions of a small plan.
+//! Expressions of a small plan (the fast path for queries that read few rows).
 //!
-//! Invariant: an expression with parameters is compiled with their values as literals, as on the general path, so both
-//! paths give the same result.
+//! Invariant: an expression with parameters is compiled with their values as literals, as in DataFusion's general
+//! execution path, so both paths give the same result.
 
 use super::{RunError, RunResult};
 use datafusion::arrow::array::{ArrayRef, AsArray as _, BooleanArray, RecordBatch, new_empty_array};

@@ -1,6 +1,6 @@
-//! Aggregation in a small plan.
+//! Aggregation in a small plan (the fast path for queries that read few rows).
 //!
-//! Invariant: each group that the consumer needs is computed from all of its rows.
+//! Invariant: each group that the parent operator needs is computed from all of its rows.
 
 use super::RunResult;
 use super::formula::{self, Arguments, Formula};

@@ -1,7 +1,8 @@
-//! The join of a small plan. The cheaper side is read first, and its keys restrict the scan of the other side.
+//! Joins in a small plan (the fast path for queries that read few rows). The cheaper side is read first, and its keys
+//! restrict the scan of the other side.
 //!
-//! Invariant: only the side that is read first may be truncated, and each of its rows is joined with all of its
-//! matches.
+//! Invariant: only the side that is read first may stop early because of a row limit, and each of its rows is joined
+//! with all of its matches.
 
 use super::formula::{self, Formula};
 use super::group::row_converter;

@@ -3,12 +3,12 @@
 //!
 //! On the general path, DataFusion builds a physical plan. Such plans embed their parameters, fragments and state, so
 //! they must be rebuilt for each execution. That takes many times longer than reading twenty rows. A small plan uses
-//! the same expressions and aggregate functions, but simple operators that each process one batch. It chooses
-//! fragments, access paths and join order at run time.
+//! the same expressions and aggregate functions, but runs them in simple operators that each process one batch. It
+//! chooses fragments, access paths and join order at run time.
 //!
-//! Invariant: a run either returns the query's result or falls back, and has no side effects. It falls back if it
-//! exceeds [`MAX_RUN_ROWS`], [`MAX_RUN_BYTES`] or [`MAX_RUN_TIME`], or if an expression fails. The query then runs on
-//! the general path, in the same snapshot.
+//! Invariant: a run either returns the query's result or falls back to the general path, and has no side effects. It
+//! falls back if it exceeds [`MAX_RUN_ROWS`], [`MAX_RUN_BYTES`] or [`MAX_RUN_TIME`], or if an expression fails. The
+//! query then runs on the general path, in the same snapshot.
 
 mod compile;
 mod formula;
@@ -36,7 +36,7 @@ const MAX_RUN_ROWS: usize = 4096;
 /// Maximum total size of those rows.
 const MAX_RUN_BYTES: usize = 4 << 20;
 
-/// Maximum duration of a run. Only the general path checks for cancellation.
+/// Maximum duration of a run. The limit is needed because only the general path checks for cancellation.
 const MAX_RUN_TIME: Duration = Duration::from_millis(100);
 
 /// Number of executions that use the general path after a fallback.

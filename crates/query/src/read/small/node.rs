@@ -1,4 +1,5 @@
-//! The operators of a small plan, and the hints that they pass to their inputs.
+//! The operators of a small plan (the fast path for queries that read few rows), and the hints that they pass to their
+//! inputs.
 //!
 //! Invariant: [`RowHints`] allows an operator to return fewer rows, but never requires it to.
 
@@ -33,12 +34,12 @@ pub(super) enum Operator {
     Join(Join),
 }
 
-/// Hints about which rows the consumer needs.
+/// Hints about which rows the parent operator needs.
 #[derive(Clone, Default)]
 pub(super) struct RowHints {
     /// Only rows that have one of the given non-NULL values in each listed column are needed.
     pub(super) values: Vec<(usize, ArrayRef)>,
-    /// Set if the consumer probably needs only the first rows in some order.
+    /// Set if the parent operator probably needs only the first rows in some order.
     pub(super) top_k: Option<TopK>,
 }
 

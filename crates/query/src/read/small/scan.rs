@@ -1,6 +1,8 @@
-//! The scan of a small plan. Fragments and access path are chosen for each run, from its parameters and hints.
+//! The scan of a small plan (the fast path for queries that read few rows). Fragments and access path are chosen for
+//! each run, from its parameters and hints.
 //!
-//! Invariant: as in other scans, predicates are used only as necessary conditions, and are evaluated again above.
+//! Invariant: as in other scans, predicates are used only to skip rows that cannot satisfy them. They are evaluated
+//! again above the scan.
 
 use super::node::{self, RowHints, Rows, TopK};
 use super::{MAX_RUN_ROWS, RunContext, RunError, RunResult};
@@ -131,7 +133,8 @@ impl Scan {
 
     pub(super) async fn run(&self, run: &mut RunContext<'_>, hints: &RowHints, schema: &SchemaRef) -> RunResult<Rows> {
         let ScanChoice { fragments, access, top_k, rows } = self.choose_scan(run, hints)?;
-        // Only the size of a full scan is known before reading.
+        // Fall back early if a full scan would exceed the row budget. For other scans, the row count is not known
+        // before reading.
         if !access.is_bounded() && rows > run.rows_left as u64 {
             return Err(RunError::Fallback);
         }

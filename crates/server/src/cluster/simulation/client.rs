@@ -61,7 +61,7 @@ impl AddAssign for Counts {
     }
 }
 
-/// The records of all clients, which outlive every node.
+/// The outcomes recorded by all clients. They are kept outside the nodes, so they survive node crashes.
 #[derive(Default)]
 pub struct Ledger(Mutex<LedgerState>);
 
@@ -256,7 +256,8 @@ async fn check_totals(node: u16, availability: AvailabilityWatch, ledger: Arc<Le
     }
 }
 
-/// Fails while the cluster is still recovering. Once it has recovered, compares the data with the ledger.
+/// Fails while the cluster is still recovering. Once it has recovered, compares the data with the outcomes that the
+/// clients recorded.
 async fn check_recovered(client: &mut Client, ledger: &Ledger) -> Result<()> {
     let pending_sql =
         "SELECT (SELECT count(*) FROM atoll.in_doubt) + (SELECT count(*) FROM atoll.replicas WHERE state <> 'serving')";

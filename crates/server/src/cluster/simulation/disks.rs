@@ -1,5 +1,5 @@
-//! Simulates losing or restoring one disk at a time, before and after splits. Clients use one table of each replication
-//! kind, and the network fails occasionally.
+//! Simulates losing one disk at a time, or restoring it from a backup, before and after fragment splits. Clients use
+//! one table of each replication kind, and the network fails occasionally.
 //!
 //! Invariant under test: a read returns every row that was acknowledged before it began, or fails.
 
@@ -30,7 +30,7 @@ const NOT_SERVING: &str = "SELECT (SELECT count(*) FROM atoll.replicas WHERE sta
     + (SELECT count(*) FROM atoll.group_members WHERE role NOT IN ('leader', 'follower'))
     + (SELECT count(*) FROM atoll.leaderless_copies WHERE role <> 'natural' OR NOT reachable)";
 
-/// The clients' observations, which outlive every node.
+/// The clients' observations. They are kept outside the nodes, so they survive node crashes.
 #[derive(Default)]
 struct Observations {
     last_id: i64,
@@ -120,7 +120,7 @@ fn run_until_healthy(sim: &mut Sim<'_>, observations: &Shared) -> Result<(), Str
     })
 }
 
-/// Replaces the directory `to` with a copy of `from`, or with nothing.
+/// Replaces the directory `to` with a copy of `from`. If `from` is `None`, only removes `to`.
 fn replace(to: &Path, from: Option<&Path>) -> Result<(), String> {
     if to.exists() {
         std::fs::remove_dir_all(to).map_err(|error| error.to_string())?;
@@ -130,7 +130,7 @@ fn replace(to: &Path, from: Option<&Path>) -> Result<(), String> {
     if status.success() { Ok(()) } else { Err(format!("cp: {status}")) }
 }
 
-/// Returns the number of acknowledged rows.
+/// Runs one simulation and returns the number of acknowledged rows.
 fn simulate(seed: u64) -> Result<usize, String> {
     let mut rng = Rng::new(seed);
     let (data, observations) = (node::directory().map_err(|error| error.to_string())?, Shared::default());
@@ -170,7 +170,8 @@ fn simulate(seed: u64) -> Result<usize, String> {
         let downtime = Duration::from_millis(rng.between(0, 3000));
         run_until_done(&mut sim, &observations, "the restart", |_, elapsed| elapsed >= downtime)?;
         sim.bounce(name(victim));
-        // A founder with an empty disk must first be contacted by its cluster, so delay the fault.
+        // Delay the network fault. If the node that founded the cluster restarts with an empty disk, its peers must
+        // contact it first, or it would found a new cluster.
         run_until_done(&mut sim, &observations, "the fault", |_, elapsed| elapsed >= Duration::from_secs(1))?;
         let (fault, duration) = (Fault::random(&mut rng), Duration::from_millis(rng.between(50, 4000)));
         tracing::info!("for {duration:?}, {fault}");

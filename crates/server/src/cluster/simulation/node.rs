@@ -47,7 +47,8 @@ struct SimulatedSockets;
 impl Sockets for SimulatedSockets {
     async fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Connection>> {
         let connected = TcpStream::connect((name(to.port() - BASE_PORT), to.port())).await;
-        // turmoil also reports a partition as a refused connection, which would imply that the process is down.
+        // Report every failure as a timeout. turmoil reports a partition as a refused connection, which the caller
+        // would take to mean that the process is down.
         Ok(Box::new(connected.map_err(|error| io::Error::new(io::ErrorKind::TimedOut, error))?))
     }
 

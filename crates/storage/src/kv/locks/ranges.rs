@@ -3,13 +3,13 @@
 //!
 //! Invariant: a range grants its owner nothing, because it may cover keys that others hold. The owner still requests
 //! each key, and the range grows with each grant. The range prevents other transactions from acquiring a conflicting
-//! lock on any key within it. They wait on a lock that represents the owner's transaction ([`OWNER_SPACE`]), so
-//! timeouts and deadlock detection work as for any other wait.
+//! lock on any key within it. Those transactions wait on a lock that represents the owner's transaction
+//! ([`OWNER_SPACE`]), so timeouts and deadlock detection work as for any other wait.
 
 use super::{Holder, LockMode};
 use fjall::Slice;
 
-/// The lock space in which each range owner holds a lock on its own ID until it ends.
+/// The lock space in which the owner of a range holds a lock on its own ID until its transaction ends.
 pub(super) const OWNER_SPACE: u64 = u64::MAX;
 
 /// A range of keys, any of which its owner may have locked.

@@ -1,11 +1,12 @@
-//! Base rows: the unversioned rows that a split or merge writes into a new fragment.
+//! Base rows: the unversioned rows that a split or merge writes into a new fragment of a leaderless table.
 //!
-//! Base rows appear in no log, so a clock that counts only commits cannot distinguish a replica that has them from a
-//! blank one. A replica that finds base rows therefore records position 1 of [`Clock::BASE`] in its clock. No log
-//! contains that position, so a replica that lacks it receives a full transfer.
+//! Base rows appear in no change log. A replica's clock (its log position for each site) only reflects logged commits,
+//! so it cannot distinguish a replica that has the base rows from a blank one. A replica that finds base rows therefore
+//! records position 1 for the pseudo-site [`Clock::BASE`] in its clock. No log contains that position, so a replica
+//! that lacks it is sent all rows.
 //!
-//! Invariant: a replica with at least one base row and no incomplete transfer has received all base rows, because they
-//! arrive in one commit or one transfer.
+//! Invariant: a replica with at least one base row and no incomplete transfer from another replica has received all
+//! base rows, because they arrive in one commit or one transfer.
 
 use super::{BASE_CHECKED, EncodedVersion, LeaderlessReplica, ROWS, VERSIONS, decode, scan_prefix};
 use crate::kv::TxnOptions;

@@ -1,4 +1,5 @@
-//! Garbage collection for a replica: truncates the log, purges tombstones and expired records, or clears all data.
+//! Garbage collection for a replica of a leaderless table: truncates the change log, purges tombstones and expired
+//! records, or clears all data.
 //!
 //! Invariant: data is deleted in or after the commit that records the deletion in the replica state. Only the commit
 //! that marks a replica invalid ([`ReplicaRole::Invalid`]) must be durable.

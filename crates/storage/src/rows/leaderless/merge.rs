@@ -1,9 +1,10 @@
-//! The receiving side of a transfer between replicas.
+//! The receiving side of a transfer, which sends changes from one replica of a leaderless table to another.
 //!
 //! Unlocked rows are merged immediately. Locked rows are merged afterwards, one at a time and with no other row lock
 //! held, so a merge never takes part in a row lock deadlock.
 //!
-//! Invariant: the horizon advances with the first row of a transfer, and the clock with the last.
+//! Invariant: the replica's `horizon` (an upper bound on the changes that it has) advances with the first row of a
+//! transfer. Its `clock` (up to which it has all changes) advances with the last row.
 
 use super::{EncodedVersion, LeaderlessReplica, PriorRowState, decode, encode, scan_prefix, wall_clock};
 use crate::kv::{LockWait, Txn, TxnOptions};
@@ -30,8 +31,9 @@ impl LeaderlessReplica {
         self.check_schema_fingerprint(&view, header.fingerprint)?;
         let mut replica_state = self.read_stored_state(&view)?;
         drop(view);
-        // The comparison with `floor` prevents delayed transfers and old stand-ins from resurrecting a row whose
-        // tombstone was purged.
+        // Tombstones up to `floor` may have been purged here. Reject a sender that has not reached `floor`, such as a
+        // delayed transfer or an old stand-in (a site that held writes for hinted handoff), because it could resurrect
+        // a deleted row.
         let needs_full_transfer =
             replica_state.role == ReplicaRole::Invalid && matches!(request, TransferRequest::Since(_));
         if needs_full_transfer || !header.progress.clock.covers(&replica_state.floor) {
@@ -120,8 +122,8 @@ impl LeaderlessReplica {
         let new = version.visible_row(rules);
         self.put_version(txn, &item.key, prior_state, &version, new.is_some())?;
         self.replace_visible_row(txn, old, new).await?;
-        // Only replicas that serve reads record lost updates. They detect every lost update that a stand-in or a new
-        // replica would detect.
+        // Only replicas that serve reads record lost updates. They detect every lost update that a stand-in or a
+        // replica under backfill would detect.
         for lost_update in
             version.losses(rules).iter().filter(|_| matches!(role, ReplicaRole::Initial | ReplicaRole::Complete))
         {

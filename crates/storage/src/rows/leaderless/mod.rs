@@ -1,15 +1,21 @@
 //! Storage for one replica of a fragment of a leaderless table. Rows and indexes are stored as for any table, alongside
 //! the metadata needed to merge with other replicas.
 //!
-//! | after `[fragment]` | key | value |
-//! |---|---|---|
-//! | `FFF9` | | empty; present once the replica has been checked for [base rows](base) |
-//! | `FFFA` | | the store's stale mark at the time when the replica became [trusted](trust) |
-//! | `FFFB` | | the table's [`SchemaFingerprint`]; present once the definition has changed |
-//! | `FFFC` | row key | the row's [`Version`], without the row data if there is no conflict; if absent, [`Version::initial`] |
-//! | `FFFD` | row key | a tombstone, which is the version of a deleted row; not visible to row scans |
-//! | `FFFE` | `[origin][position][kind][key]` | a log entry: site `origin` changed `key` at or before `position` |
-//! | `FFFF` | | the replica's [`ReplicaProgress`]; the last local log entry overrides its own position, if later |
+//! Each replica keeps a log of changes. A *position* in that log is a commit timestamp of the site where the change
+//! originated, and the replica's *clock* holds the position that it has reached for each origin.
+//!
+//! The metadata uses these reserved index numbers, which follow `[fragment]` in the key:
+//!
+//! - `FFF9`: an empty value, present once the replica has been checked for [base rows](base).
+//! - `FFFA`: the store's `stale_mark` at the time when the replica became [trusted](trust).
+//! - `FFFB`: the table's [`SchemaFingerprint`], present once the definition has changed.
+//! - `FFFC` and a row key: the row's [`Version`], without the row data if there is no conflict. If absent, the version
+//!   is [`Version::initial`].
+//! - `FFFD` and a row key: a tombstone, which is the version of a deleted row. It is not visible to row scans.
+//! - `FFFE` and `[origin][position][kind][key]`: a log entry, stating that site `origin` changed `key` at or before
+//!   `position`.
+//! - `FFFF`: the replica's [`ReplicaProgress`]. If the last local log entry has a later position than this record has
+//!   for the local site, the log entry's position applies.
 //!
 //! Records of requests and lost updates must survive a fragment split, so they are stored under
 //! `[0: u32][kind: u16][table]`. Integers in keys are big-endian. Values are encoded with `postcard`.
@@ -143,7 +149,7 @@ impl LeaderlessReplica {
         Ok(state)
     }
 
-    /// Reads the stored replica state, ignoring the store's stale mark.
+    /// Reads the stored replica state, without checking whether the store has since been found blank or rolled back.
     fn read_stored_state(&self, view: &View) -> Result<ReplicaProgress> {
         let mut state = decode_replica_state(view.get(&self.key(REPLICA_STATE, &[]))?)?;
         let mut newer_entries = self.scan_log(view, self.site, state.clock.get(self.site) + 1, u64::MAX, true);
@@ -155,7 +161,7 @@ impl LeaderlessReplica {
     }
 
     fn put_replica_state(&self, txn: &Txn, state: &ReplicaProgress) -> Result<()> {
-        // Count an empty change to advance the fragment version, which invalidates the cached replica state.
+        // Record a size change of zero to advance the fragment version, which invalidates the cached replica state.
         txn.record_size_change(&self.space, self.fragment, 0, 0);
         txn.put(&self.space, &self.key(REPLICA_STATE, &[]), &encode(state)?)
     }

@@ -1,4 +1,4 @@
-//! Deduplication of requests by request ID.
+//! Deduplication of requests to leaderless tables by request ID.
 //!
 //! Each site that executes a request on a fragment writes a record with the key `[ID length: u8][ID][fragment][site]`.
 //! Records replicate like rows. A site rejects an ID for which it has a record. If two sites execute the same request

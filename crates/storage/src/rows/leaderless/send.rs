@@ -1,7 +1,8 @@
-//! The sending side of a transfer between replicas.
+//! The sending side of a transfer, which sends changes from one replica of a leaderless table to another.
 //!
-//! Invariant: a transfer is read from one snapshot. It contains the state of every item that the snapshot's clock
-//! covers and the receiver's clock does not. A row that changed many times is sent once.
+//! Invariant: a transfer is read from one snapshot. It contains the state of every item with a change that the
+//! snapshot's clock (version vector) covers and the receiver's clock does not. A row that changed many times is sent
+//! once.
 
 use super::{LeaderlessReplica, ROWS, TOMBSTONES, encode, parse_log_key, requests, scan_prefix};
 use crate::kv::View;

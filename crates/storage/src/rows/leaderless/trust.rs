@@ -1,11 +1,11 @@
-//! Tracks whether a replica can be trusted after its store was found blank or rolled back.
+//! Tracks whether a replica of a leaderless table can be trusted after its store was found blank or rolled back.
 //!
 //! Such a store has no record of which replicas it should hold, so it cannot mark them stale individually. Instead, the
-//! store gets a new *stale mark*, and a replica is trusted only if its trust record contains that mark. The record is
-//! written when a replica is created or has caught up.
+//! store gets a new *stale mark*, a number that identifies this loss of data. A replica is trusted only if its trust
+//! record contains the current mark. The record is written when a replica is created or has caught up.
 //!
-//! Invariant: an untrusted replica is reported as [`ReplicaRole::Invalid`] outside the store. Its rows are retained until
-//! data from a valid replica replaces them.
+//! Invariant: an untrusted replica is reported as [`ReplicaRole::Invalid`] outside the store. Its rows are retained
+//! until data from a valid replica replaces them.
 
 use super::{LeaderlessReplica, REPLICA_STATE, TRUST, decode, decode_replica_state, encode};
 use crate::kv::{LockMode, LockWait, StoredValue, Txn, TxnOptions};
@@ -78,10 +78,8 @@ impl LeaderlessReplica {
         txn.commit().await.map(drop)
     }
 
-    /// Declares the replica complete with the rows that it has. Missing writes up to its horizon are permanently lost.
-    ///
-    /// # Errors
-    /// Fails if the write fails.
+    /// Declares the replica complete with the rows that it has. Its clock is advanced to its `horizon`, the upper bound
+    /// on the changes that it has received, so any writes that are missing below that bound are permanently lost.
     pub async fn accept_loss(&self) -> Result<()> {
         let old_state = self.read_stored_state(&self.view())?;
         let state = ReplicaProgress {
@@ -124,8 +122,8 @@ impl LeaderlessReplica {
         txn.put(&self.space, &self.key(TRUST, &[]), &encode(&self.stale_mark)?)
     }
 
-    /// Returns true if the catalog allocates no replica to this site. The site can then only be a stand-in, which is
-    /// never read, so old data is harmless.
+    /// Returns true if the catalog allocates no replica to this site. The site can then only be a stand-in, which holds
+    /// writes for hinted handoff and is never read, so old data is harmless.
     pub(super) fn is_unallocated(&self) -> bool {
         self.fragment_definition().is_some_and(|fragment| fragment.written_replicas().all(|site| site != self.site))
     }

@@ -3,8 +3,9 @@
 //! Invariant: once a commit has been reported as not received, it is rejected if it arrives later. "Not received" is
 //! therefore a final outcome, like success and failure.
 //!
-//! Each incarnation numbers its commits in increasing order, using its own clock. The highest evicted number is
-//! recorded. A commit that may have been evicted has an unknown outcome and is not executed.
+//! Each client incarnation numbers its commits in increasing order, using its own clock. The history is bounded, so old
+//! records are evicted, and the highest evicted number is kept. A commit with no record and a number up to that one may
+//! have been evicted, so its outcome is unknown and it is not executed.
 
 use crate::site::remote::wire::Outcome;
 use atoll_model::{Error, ErrorKind, Result, Timestamp};

@@ -1,9 +1,12 @@
 //! Serves a node's embedded sites to other nodes.
 //!
-//! Invariants: the host durably admits an epoch before any request in that epoch is executed. After that, no request of
-//! an older epoch is executed. The older epoch's streams are closed, and their branches are rolled back unless they are
-//! prepared. The same rules apply to a node incarnation that has ended, and to all other nodes while the server is
-//! [closed](SiteServer::close).
+//! Each request carries its coordinator's epoch. To *admit* an epoch is to record it durably and fence all older
+//! epochs.
+//!
+//! Invariants: the host admits an epoch before any request in that epoch is executed. After that, no request of an
+//! older epoch is executed. The older epoch's streams are closed, and their branches are rolled back unless they are
+//! prepared. Requests and streams are ended in the same way for a node incarnation that has ended, and for all other
+//! nodes while the server is [closed](SiteServer::close).
 
 mod commits;
 mod requests;
@@ -73,8 +76,8 @@ struct SharedState {
     admission: tokio::sync::Mutex<()>,
     /// The live and ended incarnations. Requests from ended ones are rejected.
     incarnations: watch::Sender<Incarnations>,
-    /// The last value of `incarnations` for which fencing has completed. Its ended incarnations have no operations in
-    /// progress.
+    /// The last value of `incarnations` for which fencing has completed. The incarnations that it marks as ended have
+    /// no operations in progress.
     fenced: tokio::sync::Mutex<Incarnations>,
     /// True if requests from other nodes are rejected.
     closed: watch::Sender<bool>,
@@ -178,7 +181,8 @@ impl SharedState {
         let mut fenced = self.fenced.lock().await;
         let current = self.incarnations.borrow().clone();
         if *fenced != current {
-            // Admission goes through the commit queue, so it waits for the commits that were already accepted.
+            // Admit the epoch again as a barrier. Admission goes through the commit queue, so it waits for the commits
+            // that were already accepted.
             self.host.admit(epoch).await?;
             self.commits.remove_incarnations(|incarnation| current.has_ended(incarnation));
             *fenced = current;

@@ -71,7 +71,8 @@ pub(super) fn begin(
     let mut sent = 0;
     while sent < SCAN_WINDOW {
         let Some(next) = batches.stream.next().now_or_never() else { break };
-        // A full batch suggests a large scan, which would delay the branch's other requests.
+        // A full batch suggests a large scan. Continuing it here would delay the branch's other requests, so the task
+        // reads the rest.
         let is_full = matches!(&next, Some(Ok(batch)) if batch.num_rows() >= batch_size);
         if !batches.write(next, out)? {
             return Ok(None);
@@ -144,7 +145,8 @@ impl BatchWriter {
             wire::write(&Ok::<_, Error>(ScanFrameKind::Batch), to)?;
             to.reserve(buffers.iter().map(|buffer| buffer.len()).sum());
             buffers.iter().for_each(|buffer| to.extend_from_slice(buffer));
-            // The decoder returns a batch with an empty body only once another byte follows it.
+            // Append a padding byte, because the client's decoder returns a batch with an empty body only once another
+            // byte follows it.
             to.push(0);
             Ok(())
         })

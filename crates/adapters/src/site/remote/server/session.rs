@@ -160,7 +160,7 @@ impl StreamSession {
             Command::Request(number, Request::Query(query)) => {
                 let branch = self.branch().await?;
                 let server = &self.server;
-                // Wait until the query has started, because later commands may write.
+                // Wait until the query has started, so that it does not see the writes of later commands.
                 let stream = match query.map_replicas(|replica_ref| server.definitions.replica(replica_ref)) {
                     Ok(query) => server.host.query(&branch, query).await,
                     Err(error) => Err(error),

@@ -1,7 +1,7 @@
 //! The encoding of a table definition for nodes of protocol version 2: its fields in order, without names.
 //!
-//! Invariant: these are exactly the fields that [`Table`] had in that version, in the same order. A replica needs none
-//! of the later fields.
+//! Invariant: the encoded fields are exactly those that [`Table`] had in that version, in the same order. A replica
+//! needs none of the fields that were added later.
 
 use atoll_model::{
     Check, Column, ColumnId, ForeignKey, Fragmentation, Fragments, Index, OnReplicaDown, ReadBalance, RelationId,

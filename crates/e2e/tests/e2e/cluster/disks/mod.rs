@@ -108,8 +108,8 @@ fn empty_nodes_rejoin_after_a_long_absence() -> TestResult {
     let mut client = connect(cluster.node(1));
     create_table(&mut client, "t", "replicas = 2, replication = 'all'");
     insert(&mut client, "t", 1, 100);
-    // Node 3 was started with `--join` and node 4 with `--spare`. Each stays down until the last comparison of
-    // high-water marks has expired.
+    // Node 3 was started with `--join` and node 4 with `--spare`. Each stays down until its peers' last comparison of
+    // high-water marks with it has expired. A high-water mark records how far a node's store has advanced.
     for id in [3, 4] {
         cluster.kill(id);
         cluster.replace_disk(id, None)?;

@@ -24,7 +24,8 @@ use std::time::{Duration, Instant};
 
 const NODES: [usize; 3] = [1, 2, 3];
 
-/// A node in minority mode includes one of these phrases in the DETAIL or HINT when it rejects a statement.
+/// A node in minority mode (the degraded mode of a node that cannot reach a majority) includes one of these phrases in
+/// the DETAIL or HINT when it rejects a statement.
 const MINORITY_REASONS: [&str; 2] = ["no majority", "in doubt"];
 
 /// Returns the name of a node's site.

@@ -56,8 +56,8 @@ fn commit_without_quorum(cluster: &SharedCluster, phases: &PhaseSync) {
     let error =
         client.query("INSERT INTO late VALUES (2)").expect_err("two replicas should not satisfy the write quorum");
     println!("{error} {}", client.detail_and_hint());
-    // On a slow machine, the paused node may be detected before the commit. Either error is valid, but it must match
-    // the final outcome.
+    // The commit fails with 40003 (outcome unknown), or with 08006 if the paused node is detected before the commit, as
+    // can happen on a slow machine. Either error is valid, but it must match the final outcome.
     let is_written = error.sqlstate() == Some("40003");
     assert!(is_written || error.sqlstate() == Some("08006"), "{error}");
     assert!(!is_written || client.detail_and_hint().contains("node3"), "{}", client.detail_and_hint());
@@ -99,7 +99,8 @@ fn stand_ins(cluster: &SharedCluster, phases: &PhaseSync) {
         assert_eq!(rows(&mut cluster.run_once(id, sql).0, "SHOW atoll.last_write"), ["natural=1 hinted=1"], "{sql}");
     }
     cluster.await_rows(&[1, 2], REPLICA_ROLES_SQL, &["main,stand-in", "node2,natural", "node3,natural"]);
-    // Reads do not use the stand-in replica on node 1, which may lack the unchanged row.
+    // Node 1 holds a stand-in replica: a temporary one that accepts writes in place of the unreachable replica. Reads
+    // do not use it, because it may lack the unchanged row.
     assert_eq!(cluster.run(1, SELECT_ALL_SQL), ["1,11", "3,3", "4,4"]);
 
     phases.wait_for(NODE_2_DOWN_NODE_3_UP);

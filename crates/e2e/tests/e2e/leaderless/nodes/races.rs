@@ -61,7 +61,7 @@ fn long_keys(cluster: &SharedCluster, _: &PhaseSync) {
     cluster.run(1, "CREATE INDEX ON long (a, b)");
     cluster.run(1, "INSERT INTO long VALUES ('', '', '')");
     cluster.await_convergence("long");
-    // Finds the longest form of a statement that is accepted.
+    // Returns the statement with the greatest `length` argument that the server still accepts.
     let longest_accepted = |sql: &dyn Fn(usize) -> String| {
         let mut client = cluster.session(1);
         let is_accepted = |length: &usize| {

@@ -79,7 +79,7 @@ fn splits_and_merges_fragments_during_writes() {
 
 #[test]
 fn removes_permanently_failed_node() {
-    // Skip the single-node tables, which would prevent the node's removal.
+    // Bypass `SharedCluster::new`, because the single-node tables that it creates would prevent the node's removal.
     let cluster = SharedCluster(Cluster::start(NODES.len()).into());
     let options = "sites = 'node2, node3', replication = 'leaderless', conflict = 'crdt'";
     cluster.run(1, &format!("CREATE TABLE t (id int PRIMARY KEY, n counter) WITH ({options})"));

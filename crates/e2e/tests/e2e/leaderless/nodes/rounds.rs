@@ -56,7 +56,8 @@ fn create_tables(cluster: &SharedCluster, rng: &mut Rng) {
 fn run_round(cluster: &SharedCluster, fault: Fault, is_brief: bool, rng: &mut Rng) {
     let id = *rng.pick(&NODES);
     let others = NODES.into_iter().filter(|other| *other != id).collect::<Vec<_>>();
-    // Long enough for a node to enter minority mode, or for the others to continue without it.
+    // The time that the cluster needs to react to the fault: an isolated node starts serving without a majority
+    // (minority mode), or the others continue without the node.
     let reaction_ms = if matches!(fault, Fault::IsolateOne | Fault::IsolateAll) { 5000 } else { 2000 };
     let duration =
         Duration::from_millis(if is_brief { rng.bits() % reaction_ms } else { reaction_ms + rng.bits() % 1000 });

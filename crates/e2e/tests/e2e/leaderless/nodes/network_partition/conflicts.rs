@@ -1,6 +1,8 @@
-//! Checks each combination of conflict and resolution policy: the visible row, its siblings and the lost updates.
+//! Checks each combination of conflict and resolution policy: the visible row, its siblings (concurrent versions that
+//! are kept), and the lost updates (writes that are discarded).
 //!
-//! Each conflict runs twice with the sides swapped, so that ordering by site cannot be mistaken for ordering by time.
+//! Each conflict runs twice with the sides of the partition swapped, so that ordering by site cannot be mistaken for
+//! ordering by time.
 
 use super::{HEALED, PARTITIONED};
 use crate::leaderless::nodes::scenarios::PhaseSync;

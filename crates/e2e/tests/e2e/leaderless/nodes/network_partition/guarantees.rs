@@ -11,7 +11,8 @@ pub fn quorums(cluster: &SharedCluster, phases: &PhaseSync) {
     for (table, write, read) in [("w2r2", 2, 2), ("w3r1", 3, 1), ("w1r3", 1, 3)] {
         let options = format!("{THREE_REPLICAS}, write_quorum = {write}, read_quorum = {read}, topology = 'ring'");
         cluster.run(1, &format!("CREATE TABLE {table} (id int PRIMARY KEY) WITH ({options})"));
-        // Use new sessions, so that only the quorums make the reader wait.
+        // Use new sessions, so that a read sees the write only because of the quorums, and not because of session
+        // consistency.
         for id in 1..=12 {
             let (writer, reader) = (NODES[id % 3], NODES[(id + 1 + id / 3 % 2) % 3]);
             cluster.run(writer, &format!("INSERT INTO {table} VALUES ({id})"));
@@ -31,7 +32,7 @@ pub fn quorums(cluster: &SharedCluster, phases: &PhaseSync) {
     let reachable_sql = "SELECT site FROM atoll.leaderless_copies WHERE table_name = 'w2r2' AND reachable ORDER BY 1";
     cluster.await_rows(&[1, 2], reachable_sql, &["main", "node2"]);
     cluster.await_rows(&[3], reachable_sql, &["node3"]);
-    // In a ring, one of these two directions normally passes through the partitioned node.
+    // In the ring topology, replication in one of these two directions normally passes through the partitioned node.
     for (writer, reader) in [(1, 2), (2, 1)] {
         let (mut client, _) = cluster.run_once(writer, &format!("INSERT INTO w2r2 VALUES (-{writer})"));
         assert_eq!(rows(&mut client, "SHOW atoll.last_write"), ["natural=2 hinted=0"]);
@@ -60,7 +61,7 @@ pub fn sessions(cluster: &SharedCluster, phases: &PhaseSync) {
     let (writer_clock, minority_clock) =
         (clock_after(1, "INSERT INTO notes VALUES (1)"), clock_after(3, "INSERT INTO notes VALUES (3)"));
     assert_eq!(cluster.run(2, &with_clock(&writer_clock, READ)), ["1"]);
-    // This also works against the direction of the ring.
+    // A session clock also makes a write visible on the node that precedes the writer in the ring.
     let second_writer_clock = clock_after(2, "INSERT INTO notes VALUES (2)");
     assert_eq!(cluster.run(1, &with_clock(&second_writer_clock, READ)), ["1", "2"]);
     let reader_clock = clock_after(2, READ);

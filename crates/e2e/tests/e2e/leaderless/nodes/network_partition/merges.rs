@@ -118,8 +118,9 @@ pub fn requests(cluster: &SharedCluster, phases: &PhaseSync) {
     assert_duplicate(2, "here");
 
     phases.wait_for(HEALED);
-    // One replica undoes its duplicate increments. The undo is an ordinary write, so it arrives only after the two
-    // sides' counters have first been merged.
+    // A request that ran on both sides of the partition was counted twice, so one replica undoes its duplicate
+    // increments. The undo is an ordinary write, so it arrives only after the two sides' counters have first been
+    // merged.
     cluster.await_rows(&NODES, select_sql, &["11111", "11111"]);
     for id in NODES {
         ["twice", "again", "here", "there"].into_iter().for_each(|request| assert_duplicate(id, request));
