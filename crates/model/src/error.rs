@@ -52,7 +52,7 @@ kinds! {
     UndefinedFunction = "42883", "undefined_function";
     /// A parameter `$n` that was not supplied.
     UndefinedParameter = "42P02", "undefined_parameter";
-    /// Another object, such as a site, index or type, does not exist.
+    /// An object without a more specific error code, such as a site, index or type, does not exist.
     UndefinedObject = "42704", "undefined_object";
     /// A schema that does not exist.
     InvalidSchema = "3F000", "invalid_schema";
@@ -88,7 +88,7 @@ kinds! {
     CannotCoerce = "42846", "cannot_coerce";
     /// A table definition is invalid.
     InvalidTableDefinition = "42P16", "invalid_table_definition";
-    /// Another definition is invalid, for example because partition bounds overlap.
+    /// A definition is invalid in a way that 42P16 does not cover, such as overlapping partition bounds.
     InvalidObjectDefinition = "42P17", "invalid_object_definition";
     /// A column reference is invalid, as in `ON CONFLICT` without a matching unique index.
     InvalidColumnReference = "42P10", "invalid_column_reference";

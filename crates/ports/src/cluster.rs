@@ -18,7 +18,8 @@ use std::time::Duration;
 /// The identity of a data directory, which distinguishes the directory from its copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DataDirectory {
-    /// An ID that differs between directories in concurrent use. It changes when the machine restarts.
+    /// An ID that no two data directories share while both are in use, even if one is a copy of the other. It changes
+    /// when the machine restarts.
     pub id: u64,
     /// The last time that a standalone server started with a changed `id`, in microseconds since the Unix epoch.
     pub relocated_at: Option<i64>,

@@ -65,32 +65,32 @@ struct StoredResponseBody<'a> {
 
 /// A request with an idempotency key.
 pub(super) struct IdempotentRequest {
-    parse_key: RequestKey,
+    key: RequestKey,
     /// Digest of the request content, used to detect reuse of the key for a different request.
     request_digest: String,
 }
 
 impl IdempotentRequest {
-    /// Creates an idempotent request from the header value `parse_key`. The strings in `content_parts` are hashed to
+    /// Creates an idempotent request from the header value `key`. The strings in `content_parts` are hashed to
     /// identify the request's content.
     ///
     /// # Errors
     /// 22023 for an invalid key.
     pub(super) fn new(
-        parse_key: &HeaderValue,
+        key: &HeaderValue,
         endpoint: String,
         user: &str,
         content_parts: &[&str],
     ) -> Result<IdempotentRequest> {
-        let parse_key = self::parse_key(parse_key)?;
+        let key = parse_key(key)?;
         let mut digest = Context::new(&SHA256);
         for part in content_parts {
             digest.update(&(part.len() as u64).to_le_bytes());
             digest.update(part.as_bytes());
         }
         let request_digest = digest.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        let parse_key = RequestKey { endpoint, user: user.to_owned(), key: parse_key.to_owned() };
-        Ok(IdempotentRequest { parse_key, request_digest })
+        let key = RequestKey { endpoint, user: user.to_owned(), key: key.to_owned() };
+        Ok(IdempotentRequest { key, request_digest })
     }
 
     /// Returns true if the response must be stored. Read-only SQL sent to `/query` is executed again instead.
@@ -99,7 +99,7 @@ impl IdempotentRequest {
     /// 0A000 for SQL whose writes cannot commit atomically with the response.
     pub(super) fn applies_to(&self, session: &dyn Session, steps: &[SqlStep]) -> Result<bool> {
         match steps {
-            [step] if self.parse_key.endpoint == QUERY_ENDPOINT => session.needs_stored_response(&step.sql),
+            [step] if self.key.endpoint == QUERY_ENDPOINT => session.needs_stored_response(&step.sql),
             _ => Ok(true),
         }
     }
@@ -109,7 +109,7 @@ impl IdempotentRequest {
     /// # Errors
     /// 22023 if the key was used for a different request.
     pub(super) async fn find_response(&self, session: &mut dyn Session) -> Result<Option<QueryAnswer>> {
-        let stored = session.find_stored_response(&self.parse_key).await?;
+        let stored = session.find_stored_response(&self.key).await?;
         // Discard the usage statistics of this lookup, so that the site that it read is not listed in `executed_on`.
         session.take_usage();
         let Some(stored) = stored else { return Ok(None) };
@@ -146,6 +146,6 @@ impl IdempotentRequest {
         };
         let response = serde_json::to_string(&stored)
             .map_err(|e| Error::internal(format!("could not serialize response: {e}")))?;
-        session.store_response(&self.parse_key, StoredResponse { request: self.request_digest.clone(), response }).await
+        session.store_response(&self.key, StoredResponse { request: self.request_digest.clone(), response }).await
     }
 }

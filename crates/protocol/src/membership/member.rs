@@ -138,7 +138,7 @@ pub struct View {
     pub uptime: Duration,
     /// The load statistics that the node last reported.
     pub stats: NodeStats,
-    /// The number of the node's incarnations that ended without leaving.
+    /// The number of the node's incarnations that ended without a clean shutdown.
     pub crashes: u32,
     /// The smoothed round-trip time from the local node, or `None` for the local node itself.
     pub round_trip: Option<Duration>,

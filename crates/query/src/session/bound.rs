@@ -543,7 +543,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Infers a query's parameter types where planning can. Errors are ignored here and reported at execution.
+    /// Infers the types of those parameters of a query that the planner can determine. Errors are ignored here and
+    /// reported at execution.
     async fn infer_query(&self, with: Option<&With>, query: &Query, inferred: &mut BTreeMap<usize, SqlType>) {
         let Ok(with) = dml::with::merge_with_clauses(with, query.with.as_ref()) else { return };
         let query = Query { with, ..query.clone() };

@@ -7,8 +7,8 @@
 //! * The server sorts and groups by only the first [`MAX_SORT_LENGTH`] bytes. Text of unbounded length is therefore
 //!   grouped by its SHA-256, and sorting by it is rejected.
 //! * The server sorts NULLs first. Where they must come last, `x IS NULL` is added as a preceding sort key.
-//! * The server uses 64-bit integer arithmetic. Narrower results are shifted to the 64-bit limits, so that the server
-//!   detects their overflow.
+//! * The server uses 64-bit integer arithmetic. For a narrower type, a constant is added and subtracted again, so that
+//!   an out-of-range result overflows 64 bits and the server reports an error.
 //! * A decimal product with more digits than the server supports would be truncated, so it is rejected.
 //! * A `TINYINT(1)` in an adopted table may hold a value other than 0 or 1. That raises an out-of-range error, as it
 //!   does in a scan.
