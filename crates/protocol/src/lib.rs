@@ -58,8 +58,8 @@
 //!    within [`election::holder::Options::skew`] of real time.
 //! 10. The register that names a role's holder is replicated by applying proposals with
 //!     [`election::holder::Register::compare_and_set`] in the same order on every node. Every resource that a holder
-//!     changes checks an [`election::Fence`] that is stored with it. A new holder first gets its epoch admitted by the
-//!     fences of all resources that it will read or change.
+//!     changes checks an [`election::Fence`] that is stored with it. Before a new holder reads or changes a resource,
+//!     it registers its epoch there as a fencing token, so that the resource rejects earlier holders.
 //!
 //! On external databases, the effects correspond to these statements:
 //!

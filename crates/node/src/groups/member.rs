@@ -31,8 +31,8 @@ pub(super) struct Member {
     /// Notified when a caller is waiting for the member to apply batches.
     pub(super) apply_requested: Notify,
     owner: LogOwner,
-    /// Translated tables, keyed by the address of the group's definition. Each entry retains that definition, so that
-    /// its address cannot be reused.
+    /// This member's versions of the table definitions, keyed by the memory address of the original definition. Each
+    /// entry retains that definition, so that its address cannot be reused.
     tables: RwLock<HashMap<usize, [Arc<Table>; 2]>>,
 }
 

@@ -58,8 +58,9 @@ impl TargetFiller<'_> {
         if let Some(replicator) = self.node.replicator.as_ref().filter(|_| table.leaderless().is_some()) {
             replicator.copy_request_ids(table).await?;
         }
-        // The replicas of a leaderless table have converged by now, so each target starts with unversioned rows. The
-        // target's replicas add these rows to their clocks after the targets have replaced the sources.
+        // The replicas of a leaderless table have converged by now, so each target starts with unversioned rows. After
+        // the targets have replaced the source fragments, each target replica advances its vector clock to include
+        // these rows.
         let unversioned =
             table.leaderless().map(|_| Arc::new(Table { replication: Replication::All, ..(**table).clone() }));
         let table = unversioned.as_ref().unwrap_or(table);
