@@ -7,7 +7,7 @@ use super::locks::LockSet;
 use super::snapshots::SnapshotState;
 use crate::admission::AdmissionPermit;
 use crate::context::NodeContext;
-use atoll_model::{Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SiteEngine, SiteId};
 use atoll_ports::site::{Branch, BranchOptions, Isolation, ParticipantId, ReadConsistency, Site};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -280,8 +280,11 @@ impl Branches<'_> {
             // The group may have lost its leader, in which case a retry on the next leader can succeed.
             self.branch_set.state.lock().failed_site = Some(site);
         }
-        if error.kind() != ErrorKind::SiteUnavailable || !definitions.can_mark_site_stale(site, false) {
+        if error.kind() != ErrorKind::SiteUnavailable {
             return Err(error);
+        }
+        if !definitions.can_mark_site_stale(site, false) {
+            return Err(name_unavailable_site(&definitions, site, error));
         }
         self.branch_set.state.lock().failed_site = Some(site);
         self.node.serving.report_down(site);
@@ -297,4 +300,23 @@ impl Branches<'_> {
 
 pub(super) fn transaction_ended_error() -> Error {
     Error::new(ErrorKind::NoActiveTransaction, "the transaction has ended")
+}
+
+/// Adds the names of the site and its node to a connection error, which only has the node's address.
+pub(super) fn name_unavailable_site(catalog: &Catalog, site: SiteId, error: Error) -> Error {
+    let Some((name, node)) = catalog.sites.get(&site).and_then(|site| Some((&site.name, site.node()?))) else {
+        return error;
+    };
+    if error.message().starts_with("site \"") {
+        return error;
+    }
+    let has_hint = error.hint_text().is_some();
+    let error = error.context(format_args!("site \"{name}\" is unavailable"));
+    if has_hint {
+        error
+    } else {
+        error.hint(format!(
+            "Check that node {node} is running. To survive the loss of a node, give the table more replicas."
+        ))
+    }
 }

@@ -374,7 +374,10 @@ async fn check_view(cx: &StatementContext, create: &CreateView) -> Result<()> {
 
 fn first_words(statement: &Statement) -> String {
     match statement {
-        Statement::Sql(ast) => ast.to_string().split_whitespace().take(2).collect::<Vec<_>>().join(" "),
+        Statement::Sql(ast) => {
+            let count = if matches!(**ast, Ast::ShowCreate { .. }) { 3 } else { 2 };
+            ast.to_string().split_whitespace().take(count).collect::<Vec<_>>().join(" ")
+        }
         other => format!("{other:?}"),
     }
 }

@@ -85,7 +85,7 @@ pub struct LoadArgs {
     /// Treat the first record of a CSV file as data
     #[arg(long)]
     no_header: bool,
-    /// The CSV field delimiter [default: detected from the header, or a comma]
+    /// The CSV field delimiter: one character, or `tab` [default: detected from the header, or a comma]
     #[arg(short, long, value_parser = delimiter)]
     delimiter: Option<char>,
     /// The text that means NULL in an unquoted CSV field

@@ -7,7 +7,7 @@ use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
 use crate::route;
 use crate::rows::{Chunks, Describe, scan_columns};
-use crate::transaction::branches::Branches;
+use crate::transaction::branches::{Branches, name_unavailable_site};
 use crate::transaction::write::repartition::replicas_of;
 use atoll_model::{
     Catalog, CatalogCommand, Error, ErrorKind, Fragment, FragmentBounds, IndexId, Result, SiteId, Table, Value,
@@ -55,7 +55,7 @@ impl StorageChange<'_> {
                     let define = async {
                         self.branches.branch_at(site).await?.define(&replica, existing.map(|old| &**old)).await
                     };
-                    define.await.map_err(|error| name_unavailable_site(next, site, error))?;
+                    define.await.map_err(|error| hint_at_other_sites(next, site, error))?;
                 }
             }
         }
@@ -175,14 +175,11 @@ impl StorageChange<'_> {
     }
 }
 
-/// Adds the site's name to an error from an unavailable remote site. The original error has only the node's address,
-/// whereas the user refers to sites.
-fn name_unavailable_site(catalog: &Catalog, site: SiteId, error: Error) -> Error {
-    match catalog.sites.get(&site) {
-        Some(site) if error.kind() == ErrorKind::SiteUnavailable && site.node().is_some() => {
-            Error::new(error.kind(), format!("site \"{}\" is unavailable: {}", site.name, error.message()))
-                .hint("A new table can avoid this site by using WITH (sites = '…').")
-        }
-        _ => error,
+/// Explains how to create a table although a site on another node is unavailable.
+fn hint_at_other_sites(catalog: &Catalog, site: SiteId, error: Error) -> Error {
+    let is_on_node = catalog.sites.get(&site).is_some_and(|site| site.node().is_some());
+    if error.kind() != ErrorKind::SiteUnavailable || !is_on_node {
+        return error;
     }
+    name_unavailable_site(catalog, site, error).hint("A new table can avoid this site by using WITH (sites = '…').")
 }
