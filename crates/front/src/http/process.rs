@@ -43,7 +43,7 @@ pub trait Process: Send + Sync {
         vec![]
     }
 
-    /// Elects the leader of a replica group. See [`Cluster::elect`](atoll_ports::cluster::Cluster::elect).
+    /// Elects the leader of a replica group. See [`Maintenance::elect`](atoll_ports::cluster::Maintenance::elect).
     ///
     /// # Errors
     /// The errors of `Cluster::elect`.
