@@ -90,7 +90,7 @@ pub(super) fn apply_placement(
     if let Some(replicas) = options.replicas
         && replicas as usize > sites
     {
-        return Err(invalid(format!("number of replicas ({replicas}) exceeds the number of sites ({sites})")));
+        return Err(invalid(&format!("number of replicas ({replicas}) exceeds the number of sites ({sites})")));
     }
     let uses_default_placement = matches!(table.fragmentation, NewFragmentation::Default) && options.sites.is_empty();
     table.fragments = options.fragments.or_else(|| default_fragment_count(catalog).filter(|_| uses_default_placement));
