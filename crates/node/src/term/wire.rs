@@ -75,7 +75,7 @@ pub(crate) enum CoordinatorMessage {
     Lease(u64, Duration),
 }
 
-/// An instruction from a node to a read across participants.
+/// An instruction that a node sends to a reader whose read spans several participants.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ReadInstruction {
     /// Take the snapshots.
