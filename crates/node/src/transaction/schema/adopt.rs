@@ -1,8 +1,8 @@
 //! Adopted replicas, which are existing tables of an external database: validation on adoption, and TRUNCATE.
 //!
-//! Invariant: when a fragment with an adopted replica enters the catalog, all of its rows belong to it, and none of
-//! their unique values is in another fragment of the table. Clients that bypass Atoll can break this later, because the
-//! site does not lock them out.
+//! Invariant: when a fragment with an adopted replica enters the catalog, every row of the adopted table is within the
+//! fragment's bounds, and none has the same unique key as a row in another fragment. Clients that bypass Atoll can
+//! break this later, because the site does not lock them out.
 
 use super::storage::StorageChange;
 use crate::indexed_catalog::IndexedCatalog;
