@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// The time limit of a request, including its response.
-const READ_TIMEOUT: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An HTTP response.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub fn request(address: SocketAddr, head: &[&str], body: &[u8]) -> io::Result<Ht
     // The runtime gets a thread of its own, because some callers already run inside one.
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(async { tokio::time::timeout(READ_TIMEOUT, exchange(address, head, body)).await? })
+        runtime.block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, exchange(address, head, body)).await? })
     };
     std::thread::scope(|scope| scope.spawn(run).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
 }
