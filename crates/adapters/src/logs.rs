@@ -7,7 +7,6 @@ use crate::http::Origin;
 use atoll_model::{SqlType, Value as SqlValue, text};
 use base64::Engine as _;
 use chrono::{DateTime, Utc};
-use http_body_util::{BodyExt as _, Limited};
 use hyper::{Request, StatusCode, header};
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
@@ -112,9 +111,8 @@ impl Collector {
             head = head.header(header::AUTHORIZATION, authorization);
         }
         let exchange = async {
-            let (head, body) =
-                self.origin.send(head, &self.url, body.into()).await.map_err(|e| e.to_string())?.into_parts();
-            Ok((head, Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(|e| e.to_string())?.to_bytes()))
+            let response = self.origin.send(head, &self.url, body.into()).await.map_err(|e| e.to_string())?;
+            Ok(atoll_http::read(response, MAX_RESPONSE_BYTES).await.map_err(|e| e.to_string())?.into_parts())
         };
         let response =
             tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| Err("request timed out".into()));

@@ -46,7 +46,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "atoll-front",
         ],
     ),
-    ("atoll-tools", &["atoll-bench", "atoll-cli", "atoll-http", "atoll-model", "atoll-server"]),
+    ("atoll-tools", &["atoll-cli", "atoll-http", "atoll-model", "atoll-server"]),
     (
         "atoll",
         &[

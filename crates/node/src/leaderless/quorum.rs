@@ -62,14 +62,14 @@ impl Replicator {
     ///
     /// # Errors
     /// `SiteUnavailable` if it is.
-    pub(crate) fn check_not_void(&self, replica: LeaderlessReplicaId) -> Result<()> {
+    pub(crate) fn check_not_stale(&self, replica: LeaderlessReplicaId) -> Result<()> {
         let layout = self.layout.load();
-        let is_void =
+        let is_stale =
             self.cached_progress(&layout, replica).is_some_and(|progress| progress.role == ReplicaRole::Invalid);
         layout
             .fragments
             .get(&replica.0)
-            .filter(|_| is_void)
+            .filter(|_| is_stale)
             .map_or(Ok(()), |fragment_info| Err(incomplete_replica_error(&layout, fragment_info, replica.1)))
     }
 
@@ -126,7 +126,7 @@ impl Replicator {
     ) -> Result<Option<ReplicaProgress>> {
         let layout = self.layout.load_full();
         let Some(fragment_info) = layout.fragments.get(&replica.0) else { return Ok(None) };
-        self.check_not_void(replica)?;
+        self.check_not_stale(replica)?;
         let (mut required, mut sources, quorum) = (session_clock, vec![], fragment_info.options.read_quorum as usize);
         let others = fragment_info.fragment().replicas.iter().copied().filter(|site| *site != replica.1 && quorum > 1);
         let send_request = |site| async move { (site, self.fetch_progress((replica.0, site)).await) };

@@ -210,7 +210,7 @@ impl Node {
         if self.context.role.is_coordinator() {
             self.context.sequences.release_leases(&self.context.home).await?;
         }
-        if let Some(term) = self.context.role.term.as_ref().filter(|term| !term.is_coordinator()) {
+        if let Some(term) = self.context.role.follower_term() {
             term.leave().await;
         }
         Ok(())

@@ -20,7 +20,7 @@ pub(super) struct SequenceService {
 impl SequenceService {
     /// Returns the term if the sequence's values must be requested from the coordinator.
     fn remote_sequence_owner(&self, sequence: RelationId) -> Option<&Arc<Term>> {
-        self.node.role.term.as_ref().filter(|term| !term.is_coordinator() && !self.node.sequences.has_counter(sequence))
+        self.node.role.follower_term().filter(|_| !self.node.sequences.has_counter(sequence))
     }
 
     fn sequence(&self, id: RelationId) -> Result<Arc<Sequence>> {

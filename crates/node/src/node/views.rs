@@ -97,7 +97,7 @@ impl ClusterViews for Views {
     }
 
     async fn groups(&self) -> Vec<GroupInfo> {
-        let catalog = self.node.catalog.current.load().catalog.clone();
+        let catalog = self.node.catalog.latest();
         let result = match self.node.role.follower_term().filter(|_| catalog.groups().next().is_some()) {
             Some(term) => term.call(term.links().coordinator_node(), &NodeRequest::Groups).await,
             None => self

@@ -95,7 +95,7 @@ impl CatalogView<'_> {
     /// Checks, after a snapshot is taken, that the replica is complete. A remote replica is checked at commit.
     fn check_replica_complete(&self, table: &Table, fragment_index: usize, site: SiteId) -> Result<()> {
         let Some(fragment) = table.leaderless().and(table.fragments.get(fragment_index)) else { return Ok(()) };
-        self.node.replicator()?.check_not_void((fragment.id, site))
+        self.node.replicator()?.check_not_stale((fragment.id, site))
     }
 
     /// Checks that a fragment's rows are still locked on the same replicas. The caller must hold the table's lock.

@@ -61,7 +61,7 @@ impl CatalogOverlay {
         for (id, sequence) in &self.current.sequences {
             if !self.base.sequences.contains_key(id) {
                 // Only the coordinator reserves blocks of sequence values.
-                let serves_locally = node.role.term.as_ref().is_none_or(|term| term.is_coordinator());
+                let serves_locally = node.role.is_coordinator();
                 node.sequences.write_created(sequence, branch, serves_locally).await?;
             }
         }

@@ -1,6 +1,6 @@
 //! The interfaces through which the query layer and the rest of the node use a [`Txn`].
 //!
-//! Invariant: every call that can wait for a lock runs under the deadlock detector.
+//! Invariant: writes, row locks and constraint checks run under the deadlock detector.
 
 use super::branches::{BranchList, transaction_ended_error};
 use super::pending_catalog::CatalogOverlay;
@@ -75,8 +75,8 @@ impl Transaction for Txn {
         self.reader().get_single_row(fragment, key, columns).await
     }
 
-    fn scan(&self, fragment: &FragmentRef, request_id: ScanRequest) -> Result<(SiteId, BatchStream)> {
-        self.reader().scan_replica(fragment, request_id)
+    fn scan(&self, fragment: &FragmentRef, request: ScanRequest) -> Result<(SiteId, BatchStream)> {
+        self.reader().scan_replica(fragment, request)
     }
 
     fn query(&self, site: SiteId, query: SiteQuery) -> Result<BatchStream> {
