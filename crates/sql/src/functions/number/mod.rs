@@ -1,0 +1,38 @@
+//! Functions, operators, casts and aggregates of integers, floats and `numeric`.
+//!
+//! Invariant: a result that is out of range for its type is an error. Only bit shifts discard bits.
+
+mod aggregate;
+mod float;
+mod format;
+mod integer;
+mod moments;
+mod numeric;
+mod percentile;
+mod range;
+mod size;
+mod trigonometry;
+
+use super::registry::Registry;
+use atoll_model::{Error, ErrorKind};
+use std::borrow::Cow;
+
+pub(super) fn register(registry: &mut Registry) {
+    aggregate::register(registry);
+    float::register(registry);
+    format::register(registry);
+    integer::register(registry);
+    numeric::register(registry);
+    percentile::register(registry);
+    range::register(registry);
+    size::register(registry);
+    trigonometry::register(registry);
+}
+
+fn out_of_range(message: impl Into<Cow<'static, str>>) -> Error {
+    Error::new(ErrorKind::NumericOutOfRange, message)
+}
+
+fn invalid_parameter(message: impl Into<Cow<'static, str>>) -> Error {
+    Error::new(ErrorKind::InvalidParameterValue, message)
+}

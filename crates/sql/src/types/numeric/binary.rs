@@ -1,0 +1,113 @@
+//! The binary wire format and the comparison key of `numeric`.
+//!
+//! Invariant: a key is a tag, followed for a finite value other than zero by a biased exponent in three bytes, one byte
+//! for each pair of significant digits, and a terminator. A negative value inverts the bytes after the tag.
+
+use super::digits::{Digits, assemble};
+use super::{MAX_SCALE, Numeric, Repr};
+use atoll_model::{Error, ErrorKind, Result};
+
+const SIGN_POSITIVE: u16 = 0x0000;
+const SIGN_NEGATIVE: u16 = 0x4000;
+const SIGN_NAN: u16 = 0xC000;
+const SIGN_INFINITY: u16 = 0xD000;
+const SIGN_NEGATIVE_INFINITY: u16 = 0xF000;
+/// The scale that PostgreSQL sends with an infinity.
+const INFINITY_SCALE: u16 = 32;
+
+pub(super) fn encode(value: &Numeric, out: &mut Vec<u8>) {
+    let (sign, scale) = match value.0 {
+        Repr::NaN => (SIGN_NAN, 0),
+        Repr::Infinity { negative: false } => (SIGN_INFINITY, INFINITY_SCALE),
+        Repr::Infinity { negative: true } => (SIGN_NEGATIVE_INFINITY, INFINITY_SCALE),
+        _ if value.is_negative() => (SIGN_NEGATIVE, value.scale()),
+        _ => (SIGN_POSITIVE, value.scale()),
+    };
+    value.with_digits(|digits| {
+        let weight = digits.weight();
+        let count = if digits.is_zero() { 0 } else { weight - digits.last_exponent().div_euclid(4) + 1 };
+        let groups = (0..count).map(|index| digits.group(weight - index));
+        out.extend([count as u16, weight as u16, sign, scale].into_iter().chain(groups).flat_map(u16::to_be_bytes));
+    });
+}
+
+pub(super) fn decode(bytes: &[u8]) -> Result<Numeric> {
+    let invalid =
+        |field: &str| Error::new(ErrorKind::InvalidBinary, format!("invalid {field} in external \"numeric\" value"));
+    let (words, odd_byte) = bytes.as_chunks::<2>();
+    let [count, weight, sign, scale, groups @ ..] = words else { return Err(invalid("length")) };
+    let (sign, scale) = (u16::from_be_bytes(*sign), u16::from_be_bytes(*scale));
+    if !odd_byte.is_empty() || groups.len() != usize::from(u16::from_be_bytes(*count)) {
+        return Err(invalid("length"));
+    }
+    let special = match sign {
+        SIGN_POSITIVE | SIGN_NEGATIVE => None,
+        SIGN_NAN => Some(Numeric::nan()),
+        SIGN_INFINITY | SIGN_NEGATIVE_INFINITY => Some(Numeric::infinity(sign == SIGN_NEGATIVE_INFINITY)),
+        _ => return Err(invalid("sign")),
+    };
+    if i32::from(scale) > MAX_SCALE {
+        return Err(invalid("scale"));
+    }
+    let exponent = 4 * (i64::from(i16::from_be_bytes(*weight)) + 1 - groups.len() as i64);
+    let groups = groups.iter().map(|group| u16::from_be_bytes(*group));
+    if groups.clone().any(|group| group > 9999) {
+        return Err(invalid("digit"));
+    }
+    let digits = groups.flat_map(|group| [1000u16, 100, 10, 1].map(|unit| (group / unit % 10) as u8));
+    special.map_or_else(|| assemble(sign == SIGN_NEGATIVE, digits, exponent, i64::from(scale)), Ok)
+}
+
+const TAG_NEGATIVE_INFINITY: u8 = 1;
+const TAG_NEGATIVE: u8 = 2;
+const TAG_ZERO: u8 = 3;
+const TAG_POSITIVE: u8 = 4;
+const TAG_INFINITY: u8 = 5;
+const TAG_NAN: u8 = 6;
+const EXPONENT_BIAS: i32 = 1 << 16;
+
+pub(super) fn append_key(value: &Numeric, out: &mut Vec<u8>) {
+    match value.0 {
+        Repr::NaN => out.push(TAG_NAN),
+        Repr::Infinity { negative: false } => out.push(TAG_INFINITY),
+        Repr::Infinity { negative: true } => out.push(TAG_NEGATIVE_INFINITY),
+        _ if value.is_zero() => out.push(TAG_ZERO),
+        _ => value.with_digits(|digits| append_digits(digits, value.is_negative(), out)),
+    }
+}
+
+fn append_digits(digits: Digits<'_>, negative: bool, out: &mut Vec<u8>) {
+    let (tag, mask) = if negative { (TAG_NEGATIVE, u8::MAX) } else { (TAG_POSITIVE, 0) };
+    let [_, exponent @ ..] = (digits.exponent() + EXPONENT_BIAS).to_be_bytes();
+    // Pairs start at 1, so that the terminator sorts before any further digit.
+    let pairs = digits.significant().as_bytes().chunks(2);
+    let pairs = pairs.map(|pair| 1 + 10 * (pair[0] - b'0') + pair.get(1).map_or(0, |digit| digit - b'0'));
+    out.push(tag);
+    out.extend(exponent.into_iter().chain(pairs).chain([0]).map(|byte| byte ^ mask));
+}
+
+pub(super) fn from_key(bytes: &[u8], scale: u16) -> Option<Numeric> {
+    match bytes {
+        [TAG_NAN] => Some(Numeric::nan()),
+        [TAG_INFINITY] => Some(Numeric::infinity(false)),
+        [TAG_NEGATIVE_INFINITY] => Some(Numeric::infinity(true)),
+        [TAG_ZERO] => Some(Numeric::from_scaled(0, scale)),
+        [TAG_POSITIVE, body @ ..] => read_digits(body, false, scale),
+        [TAG_NEGATIVE, body @ ..] => read_digits(body, true, scale),
+        _ => None,
+    }
+}
+
+fn read_digits(body: &[u8], negative: bool, scale: u16) -> Option<Numeric> {
+    let mask = if negative { u8::MAX } else { 0 };
+    let [high, middle, low, pairs @ .., terminator] = body else { return None };
+    let first_exponent = i32::from_be_bytes([0, high ^ mask, middle ^ mask, low ^ mask]) - EXPONENT_BIAS;
+    let exponent = i64::from(first_exponent) + 1 - 2 * pairs.len() as i64;
+    let pairs = pairs.iter().map(|byte| (byte ^ mask).wrapping_sub(1));
+    if *terminator != mask || pairs.clone().any(|pair| pair > 99) {
+        return None;
+    }
+    let is_padded = pairs.clone().next_back()?.is_multiple_of(10);
+    let scale = i64::from(scale).max(-exponent - i64::from(is_padded));
+    assemble(negative, pairs.flat_map(|pair| [pair / 10, pair % 10]), exponent, scale).ok()
+}

@@ -1,0 +1,104 @@
+//! Numbers as sequences of decimal digits, and the rules that derive a result's scale from them.
+//!
+//! Invariant: groups are the base-10000 digits that PostgreSQL stores, aligned at the decimal point. They determine the
+//! binary format and the scale of inexact results.
+
+use super::decimal::{Decimal, power_of_ten};
+use super::{MAX_INTEGER_DIGITS, MAX_SCALE, Numeric, overflow};
+use atoll_model::Result;
+use num_bigint::{BigInt, Sign};
+
+/// The number of significant digits that an inexact result should have.
+const SIGNIFICANT_DIGITS: i32 = 16;
+/// The maximum scale of an inexact result.
+pub(super) const MAX_RESULT_SCALE: i32 = 1000;
+
+/// The absolute value of a finite number.
+#[derive(Clone, Copy)]
+pub(super) struct Digits<'a> {
+    /// The mantissa, without leading zeros. Zero is `0`.
+    pub(super) text: &'a str,
+    pub(super) scale: i32,
+}
+
+impl<'a> Digits<'a> {
+    pub(super) fn is_zero(self) -> bool {
+        self.text == "0"
+    }
+
+    /// Returns the digits without trailing zeros.
+    pub(super) fn significant(self) -> &'a str {
+        self.text.trim_end_matches('0')
+    }
+
+    /// Returns the power of ten of the first digit, or 0 for zero.
+    pub(super) fn exponent(self) -> i32 {
+        if self.is_zero() { 0 } else { self.text.len() as i32 - 1 - self.scale }
+    }
+
+    /// Returns the power of ten of the last digit that is not zero, or 1 for zero.
+    pub(super) fn last_exponent(self) -> i32 {
+        self.exponent() + 1 - self.significant().len() as i32
+    }
+
+    pub(super) fn min_scale(self) -> i32 {
+        (-self.last_exponent()).max(0)
+    }
+
+    /// Returns the power of 10000 of the first group.
+    pub(super) fn weight(self) -> i32 {
+        self.exponent().div_euclid(4)
+    }
+
+    /// Returns the group that is multiplied by `10000^weight`.
+    pub(super) fn group(self, weight: i32) -> u16 {
+        let start = self.exponent() - (4 * weight + 3);
+        (start..start + 4).fold(0, |group, index| {
+            let digit = usize::try_from(index).ok().and_then(|index| self.text.as_bytes().get(index));
+            group * 10 + digit.map_or(0, |digit| u16::from(digit - b'0'))
+        })
+    }
+
+    /// Approximates the decimal logarithm.
+    pub(super) fn log10(self) -> f64 {
+        let leading =
+            self.text.bytes().take(17).rev().fold(0.0, |rest: f64, digit| rest / 10.0 + f64::from(digit - b'0'));
+        leading.log10() + f64::from(self.exponent())
+    }
+}
+
+/// Returns the scale of an inexact result, given an estimate of its power of ten and the largest scale of its operands.
+pub(super) fn result_scale(exponent: i32, operand_scale: i32) -> i32 {
+    (SIGNIFICANT_DIGITS - exponent).max(operand_scale).min(MAX_RESULT_SCALE)
+}
+
+/// Returns the scale of a quotient.
+pub(super) fn quotient_scale(dividend: Digits<'_>, divisor: Digits<'_>) -> i32 {
+    let may_be_smaller = dividend.group(dividend.weight()) <= divisor.group(divisor.weight());
+    let weight = dividend.weight() - divisor.weight() - i32::from(may_be_smaller);
+    result_scale(4 * weight, dividend.scale.max(divisor.scale))
+}
+
+/// Builds the number `digits * 10^exponent` from digit values, truncated or padded to `scale` decimals. The limits are
+/// checked before any arithmetic.
+pub(super) fn assemble(
+    negative: bool,
+    digits: impl Iterator<Item = u8> + Clone,
+    exponent: i64,
+    scale: i64,
+) -> Result<Numeric> {
+    let digits = digits.skip_while(|digit| *digit == 0);
+    let count = digits.clone().count() as i64;
+    if scale > i64::from(MAX_SCALE) || (count > 0 && count + exponent > i64::from(MAX_INTEGER_DIGITS)) {
+        return Err(overflow());
+    }
+    let length = if count == 0 { 0 } else { (count + exponent + scale).max(0) };
+    let (digits, padding) = (digits.take(length as usize), (length - count).max(0));
+    if length <= 38 {
+        let magnitude = digits.fold(0, |sum: i128, digit| sum * 10 + i128::from(digit)) * 10i128.pow(padding as u32);
+        return Ok(Numeric::from_scaled(if negative { -magnitude } else { magnitude }, scale as u16));
+    }
+    let sign = if negative { Sign::Minus } else { Sign::Plus };
+    let mantissa = BigInt::from_radix_be(sign, &digits.collect::<Vec<u8>>(), 10).ok_or_else(overflow)?;
+    Ok(Numeric::pack(Decimal::new(mantissa * power_of_ten(padding as i32), scale as i32)))
+}

@@ -1,0 +1,495 @@
+//! The type `numeric`: decimal numbers of arbitrary precision with a display scale.
+//!
+//! Invariant: each pair of value and scale has one representation. A mantissa that fits in 127 bits and a sign is
+//! stored inline, and arithmetic on such values does not allocate.
+
+mod binary;
+mod decimal;
+mod digits;
+pub(crate) mod math;
+mod modifier;
+pub(crate) mod statistics;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use super::float::{self, division_by_zero};
+use atoll_model::{Error, ErrorKind, Result};
+use decimal::{Decimal, Rounding, divide, power_of_ten, scale_up};
+use digits::{Digits, quotient_scale};
+use num_bigint::BigInt;
+use num_traits::{Signed, ToPrimitive};
+use std::cmp::Ordering;
+use std::fmt;
+use std::sync::Arc;
+
+/// The maximum number of digits before the decimal point.
+const MAX_INTEGER_DIGITS: i32 = 131_072;
+/// The maximum number of digits after the decimal point.
+const MAX_SCALE: i32 = 16_383;
+
+/// A value of type `numeric`. `==` also compares the scale, so use [`Numeric::compare`] for SQL's equality.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub struct Numeric(Repr);
+
+/// A finite value is `mantissa / 10^scale`.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Repr {
+    /// The mantissa is split because an `i128` would raise the alignment to 16. It is never `i128::MIN`.
+    Inline {
+        high: i64,
+        low: u64,
+        scale: u16,
+    },
+    Heap {
+        mantissa: Arc<BigInt>,
+        scale: u16,
+    },
+    Infinity {
+        negative: bool,
+    },
+    NaN,
+}
+
+impl Numeric {
+    /// Zero with the scale 0.
+    pub const ZERO: Numeric = Numeric(Repr::Inline { high: 0, low: 0, scale: 0 });
+    /// One with the scale 0.
+    pub const ONE: Numeric = Numeric(Repr::Inline { high: 0, low: 1, scale: 0 });
+
+    /// Returns NaN.
+    pub fn nan() -> Numeric {
+        Numeric(Repr::NaN)
+    }
+
+    /// Returns positive or negative infinity.
+    pub fn infinity(negative: bool) -> Numeric {
+        Numeric(Repr::Infinity { negative })
+    }
+
+    /// Returns `mantissa / 10^scale`.
+    pub fn from_scaled(mantissa: i128, scale: u16) -> Numeric {
+        let scale = i32::from(scale);
+        Numeric::inline(mantissa, scale).unwrap_or_else(|| Numeric::pack(Decimal::new(mantissa, scale)))
+    }
+
+    /// Casts from `double precision`, which keeps 15 significant digits. Every float is in range.
+    pub fn from_f64(value: f64) -> Result<Numeric> {
+        text::from_float(value, 15)
+    }
+
+    /// Casts from `real`, which keeps 6 significant digits. Every float is in range.
+    pub fn from_f32(value: f32) -> Result<Numeric> {
+        text::from_float(f64::from(value), 6)
+    }
+
+    /// Parses the text format.
+    ///
+    /// # Errors
+    /// 22P02 for invalid syntax, and 22003 if the value has too many digits.
+    pub fn parse(text: &str) -> Result<Numeric> {
+        text::parse(text)
+    }
+
+    /// Appends the text format.
+    pub fn write(&self, out: &mut String) {
+        text::write(self, out);
+    }
+
+    /// Returns the absolute value of a finite number in scientific notation, with the given number of decimals.
+    pub(crate) fn to_scientific(&self, decimals: i32) -> Option<String> {
+        self.decimal().map(|value| text::scientific(value, decimals))
+    }
+
+    /// Reads the binary format.
+    ///
+    /// # Errors
+    /// 22P03.
+    pub fn decode(bytes: &[u8]) -> Result<Numeric> {
+        binary::decode(bytes)
+    }
+
+    /// Appends the binary format.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        binary::encode(self, out);
+    }
+
+    /// Appends the comparison key, which does not include the scale.
+    pub fn append_key(&self, out: &mut Vec<u8>) {
+        binary::append_key(self, out);
+    }
+
+    /// Restores a value from exactly the bytes of its key. The scale exceeds `scale` only if the digits require it.
+    ///
+    /// # Errors
+    /// XX001 if `bytes` is not a key.
+    pub fn from_key(bytes: &[u8], scale: u16) -> Result<Numeric> {
+        binary::from_key(bytes, scale).ok_or_else(|| Error::new(ErrorKind::DataCorrupted, "invalid numeric key"))
+    }
+
+    /// Encodes the arguments of `numeric(precision, scale)` as a type modifier.
+    ///
+    /// # Errors
+    /// 22023.
+    pub fn modifier(arguments: &[i32]) -> Result<i32> {
+        modifier::encode(arguments)
+    }
+
+    /// Appends a type modifier as `(10,2)`, or nothing if there is none.
+    pub fn write_modifier(modifier: i32, out: &mut String) {
+        if let Some((precision, scale)) = modifier::decode(modifier) {
+            out.push_str(&format!("({precision},{scale})"));
+        }
+    }
+
+    /// Rounds to the scale of a type modifier.
+    ///
+    /// # Errors
+    /// 22003 if the result exceeds the precision.
+    pub fn with_modifier(&self, modifier: i32) -> Result<Numeric> {
+        match modifier::decode(modifier) {
+            Some((precision, scale)) => self.with_precision(precision, scale),
+            None => Ok(self.clone()),
+        }
+    }
+
+    /// Casts to `numeric(precision, scale)`.
+    pub(crate) fn with_precision(&self, precision: i32, scale: i32) -> Result<Numeric> {
+        modifier::apply(self, precision, scale)
+    }
+
+    /// Returns the value times `10^scale`, if that is an integer that fits.
+    pub fn to_scaled(&self, scale: u16) -> Option<i128> {
+        let scaled = self.rescale(i32::from(scale), Rounding::Truncate);
+        let mantissa = match &scaled.0 {
+            Repr::Heap { mantissa, .. } => mantissa.to_i128()?,
+            _ => scaled.inline_parts()?.0,
+        };
+        (scaled.scale() == scale && (scale >= self.scale() || scaled.compare(self).is_eq())).then_some(mantissa)
+    }
+
+    /// Casts to `double precision`.
+    ///
+    /// # Errors
+    /// 22003 for overflow or underflow.
+    pub fn to_f64(&self) -> Result<f64> {
+        // One division of two exactly represented numbers is correctly rounded.
+        if let Some((mantissa, scale @ 0..=22)) = self.inline_parts()
+            && mantissa.unsigned_abs() < (1 << f64::MANTISSA_DIGITS)
+            && let Some(divisor) = scale_up(1, scale)
+        {
+            return Ok(mantissa as f64 / divisor as f64);
+        }
+        float::parse_f64(&self.to_string())
+    }
+
+    /// Casts to `real`, with the errors of [`Numeric::to_f64`].
+    pub fn to_f32(&self) -> Result<f32> {
+        float::parse_f32(&self.to_string())
+    }
+
+    /// Casts to `smallint`, with the errors of [`Numeric::to_i64`].
+    pub fn to_i16(&self) -> Result<i16> {
+        self.to_integer("smallint")
+    }
+
+    /// Casts to `integer`, with the errors of [`Numeric::to_i64`].
+    pub fn to_i32(&self) -> Result<i32> {
+        self.to_integer("integer")
+    }
+
+    /// Casts to `bigint`, rounding half away from zero.
+    ///
+    /// # Errors
+    /// 22003 if the value is out of range, and 0A000 if it is not finite.
+    pub fn to_i64(&self) -> Result<i64> {
+        self.to_integer("bigint")
+    }
+
+    /// Returns true for NaN.
+    pub fn is_nan(&self) -> bool {
+        matches!(self.0, Repr::NaN)
+    }
+
+    /// Returns true for both infinities.
+    pub fn is_infinite(&self) -> bool {
+        matches!(self.0, Repr::Infinity { .. })
+    }
+
+    /// Returns true if the value is neither NaN nor infinite.
+    pub fn is_finite(&self) -> bool {
+        !self.is_nan() && !self.is_infinite()
+    }
+
+    /// Returns true if the value is less than zero.
+    pub fn is_negative(&self) -> bool {
+        self.class() < 0.0
+    }
+
+    /// Returns true for zero with any scale.
+    pub fn is_zero(&self) -> bool {
+        self.class() == 0.0
+    }
+
+    /// Returns the number of displayed digits after the decimal point, which is 0 if the value is not finite.
+    pub fn scale(&self) -> u16 {
+        match self.0 {
+            Repr::Inline { scale, .. } | Repr::Heap { scale, .. } => scale,
+            Repr::Infinity { .. } | Repr::NaN => 0,
+        }
+    }
+
+    /// Returns the smallest scale that represents the value exactly.
+    pub(crate) fn min_scale(&self) -> i32 {
+        self.with_digits(|digits| digits.min_scale())
+    }
+
+    /// Compares as SQL does. NaN equals itself and is greater than all other values.
+    pub fn compare(&self, other: &Numeric) -> Ordering {
+        if let Some((a, b, _)) = self.aligned(other) {
+            return a.cmp(&b);
+        }
+        float::compare(self.class(), other.class())
+            .then_with(|| self.decimal().zip(other.decimal()).map_or(Ordering::Equal, |(a, b)| a.compare(&b)))
+    }
+
+    /// Returns the sum.
+    ///
+    /// # Errors
+    /// 22003 if the result has too many digits.
+    pub fn add(&self, other: &Numeric) -> Result<Numeric> {
+        let inline = self.aligned(other).and_then(|(a, b, scale)| Numeric::inline(a.checked_add(b)?, scale));
+        inline.map_or_else(|| self.combine(other, Decimal::add, |a, b| a + b), Ok)
+    }
+
+    /// Returns the difference, with the errors of [`Numeric::add`].
+    pub fn sub(&self, other: &Numeric) -> Result<Numeric> {
+        self.add(&other.negate())
+    }
+
+    /// Returns the product, with the errors of [`Numeric::add`].
+    pub fn mul(&self, other: &Numeric) -> Result<Numeric> {
+        let parts = self.inline_parts().zip(other.inline_parts());
+        let inline = parts.and_then(|(a, b)| Numeric::inline(a.0.checked_mul(b.0)?, a.1 + b.1));
+        inline.map_or_else(|| self.combine(other, Decimal::mul, |a, b| a * b), Ok)
+    }
+
+    /// Returns the quotient with at least 16 significant digits.
+    ///
+    /// # Errors
+    /// 22012 if `other` is zero, and 22003 if the result has too many digits.
+    pub fn div(&self, other: &Numeric) -> Result<Numeric> {
+        let scale = self.with_digits(|a| other.with_digits(|b| quotient_scale(a, b)));
+        self.quotient(other, scale, Rounding::Nearest)
+    }
+
+    /// Returns the integer part of the quotient, with the errors of [`Numeric::div`].
+    pub(crate) fn div_truncated(&self, other: &Numeric) -> Result<Numeric> {
+        self.quotient(other, 0, Rounding::Truncate)
+    }
+
+    /// Returns the remainder, which has the sign of `self`.
+    ///
+    /// # Errors
+    /// 22012 if `other` is zero.
+    pub fn rem(&self, other: &Numeric) -> Result<Numeric> {
+        self.check_divisor(other)?;
+        if self.is_finite() && other.is_infinite() {
+            return Ok(self.clone());
+        }
+        let inline = self.aligned(other).and_then(|(a, b, scale)| Numeric::inline(a % b, scale));
+        inline.map_or_else(|| self.combine(other, Decimal::rem, |_, _| f64::NAN), Ok)
+    }
+
+    /// Returns the value with the opposite sign.
+    pub fn negate(&self) -> Numeric {
+        if let Some((mantissa, _)) = self.inline_parts() {
+            return Numeric::from_scaled(-mantissa, self.scale());
+        }
+        self.decimal().map_or_else(|| Numeric::from_class(-self.class()), |value| Numeric::pack(value.negate()))
+    }
+
+    /// Returns the absolute value.
+    pub fn abs(&self) -> Numeric {
+        if self.is_negative() { self.negate() } else { self.clone() }
+    }
+
+    /// Returns the smallest integer that is not less than the value. It may have one digit more than the limit.
+    pub fn ceil(&self) -> Numeric {
+        self.rescale(0, Rounding::Ceiling)
+    }
+
+    /// Returns the largest integer that is not greater than the value. It may have one digit more than the limit.
+    pub fn floor(&self) -> Numeric {
+        self.rescale(0, Rounding::Floor)
+    }
+
+    /// Rounds half away from zero to `scale` decimals, which may be negative.
+    ///
+    /// # Errors
+    /// 22003 if the result has too many digits.
+    pub fn round(&self, scale: i32) -> Result<Numeric> {
+        self.rescale(scale, Rounding::Nearest).checked()
+    }
+
+    /// Like [`Numeric::round`], but rounds toward zero.
+    pub fn truncate(&self, scale: i32) -> Result<Numeric> {
+        self.rescale(scale, Rounding::Truncate).checked()
+    }
+
+    /// Returns the value, or 22003 if it has too many digits before the decimal point.
+    pub(crate) fn checked(self) -> Result<Numeric> {
+        if let Repr::Heap { mantissa, scale } = &self.0 {
+            let limit = MAX_INTEGER_DIGITS + i32::from(*scale);
+            // A digit takes more than 3.32 bits, so only values near the limit need the exact comparison.
+            if mantissa.bits() > limit as u64 * 332 / 100 && mantissa.magnitude() >= power_of_ten(limit).magnitude() {
+                return Err(overflow());
+            }
+        }
+        Ok(self)
+    }
+
+    fn inline(mantissa: i128, scale: i32) -> Option<Numeric> {
+        let repr = Repr::Inline { high: (mantissa >> 64) as i64, low: mantissa as u64, scale: scale as u16 };
+        (mantissa != i128::MIN && scale <= MAX_SCALE).then_some(Numeric(repr))
+    }
+
+    /// Returns the mantissa and the scale of an inline value.
+    fn inline_parts(&self) -> Option<(i128, i32)> {
+        let Repr::Inline { high, low, scale } = self.0 else { return None };
+        Some(((i128::from(high) << 64) | i128::from(low), i32::from(scale)))
+    }
+
+    /// Returns the mantissas of two inline values at their common scale, and that scale.
+    fn aligned(&self, other: &Numeric) -> Option<(i128, i128, i32)> {
+        let ((a, a_scale), (b, b_scale)) = (self.inline_parts()?, other.inline_parts()?);
+        let scale = a_scale.max(b_scale);
+        Some((scale_up(a, scale - a_scale)?, scale_up(b, scale - b_scale)?, scale))
+    }
+
+    /// Returns the canonical form of `value`, rounded to the maximum scale.
+    fn pack(value: Decimal) -> Numeric {
+        let Decimal { mantissa, scale } = if value.scale > MAX_SCALE { value.round(MAX_SCALE) } else { value };
+        let inline = mantissa.to_i128().and_then(|small| Numeric::inline(small, scale));
+        inline.unwrap_or_else(|| Numeric(Repr::Heap { mantissa: Arc::new(mantissa), scale: scale as u16 }))
+    }
+
+    fn decimal(&self) -> Option<Decimal> {
+        match &self.0 {
+            Repr::Heap { mantissa, scale } => Some(Decimal::new(BigInt::clone(mantissa), i32::from(*scale))),
+            _ => self.inline_parts().map(|(mantissa, scale)| Decimal::new(mantissa, scale)),
+        }
+    }
+
+    /// Calls `read` with the digits of the value, or with those of zero if it is not finite.
+    fn with_digits<T>(&self, read: impl FnOnce(Digits<'_>) -> T) -> T {
+        let scale = i32::from(self.scale());
+        if let Repr::Heap { mantissa, .. } = &self.0 {
+            return read(Digits { text: &mantissa.magnitude().to_string(), scale });
+        }
+        let magnitude = self.inline_parts().map_or(0, |(mantissa, _)| mantissa.unsigned_abs());
+        read(Digits { text: itoa::Buffer::new().format(magnitude), scale })
+    }
+
+    /// Returns -1, 0 or 1 for a finite value, and otherwise the same special value. NaN and the infinities follow the
+    /// rules of IEEE 754, so float arithmetic on classes gives their results.
+    fn class(&self) -> f64 {
+        match &self.0 {
+            Repr::Inline { high: 0, low: 0, .. } => 0.0,
+            Repr::Inline { high, .. } if *high < 0 => -1.0,
+            Repr::Heap { mantissa, .. } if mantissa.is_negative() => -1.0,
+            Repr::Inline { .. } | Repr::Heap { .. } => 1.0,
+            Repr::Infinity { negative: true } => f64::NEG_INFINITY,
+            Repr::Infinity { negative: false } => f64::INFINITY,
+            Repr::NaN => f64::NAN,
+        }
+    }
+
+    fn from_class(class: f64) -> Numeric {
+        match class {
+            _ if class.is_nan() => Numeric::nan(),
+            _ if class.is_infinite() => Numeric::infinity(class < 0.0),
+            _ => Numeric::from(class as i64),
+        }
+    }
+
+    /// Applies `finite` if both operands are finite, and otherwise `special` to their classes.
+    fn combine(
+        &self,
+        other: &Numeric,
+        finite: impl FnOnce(&Decimal, &Decimal) -> Decimal,
+        special: fn(f64, f64) -> f64,
+    ) -> Result<Numeric> {
+        match (self.decimal(), other.decimal()) {
+            (Some(a), Some(b)) => Numeric::pack(finite(&a, &b)).checked(),
+            _ => Ok(Numeric::from_class(special(self.class(), other.class()))),
+        }
+    }
+
+    fn check_divisor(&self, divisor: &Numeric) -> Result<()> {
+        if divisor.is_zero() && !self.is_nan() { Err(division_by_zero()) } else { Ok(()) }
+    }
+
+    fn quotient(&self, other: &Numeric, scale: i32, rounding: Rounding) -> Result<Numeric> {
+        self.check_divisor(other)?;
+        let inline = self.inline_parts().zip(other.inline_parts()).and_then(|((a, a_scale), (b, b_scale))| {
+            let shift = scale + b_scale - a_scale;
+            Numeric::inline(divide(&scale_up(a, shift.max(0))?, &scale_up(b, (-shift).max(0))?, rounding), scale)
+        });
+        inline.map_or_else(|| self.combine(other, |a, b| a.div(b, scale, rounding), |a, b| a / b), Ok)
+    }
+
+    fn rescale(&self, scale: i32, rounding: Rounding) -> Numeric {
+        let scale = scale.clamp(-MAX_INTEGER_DIGITS - 1, MAX_SCALE);
+        let inline = self.inline_parts().and_then(|(mantissa, current)| {
+            if scale >= current {
+                return Numeric::inline(scale_up(mantissa, scale - current)?, scale);
+            }
+            let rounded = divide(&mantissa, &scale_up(1, current - scale)?, rounding);
+            Numeric::inline(scale_up(rounded, (-scale).max(0))?, scale.max(0))
+        });
+        inline
+            .or_else(|| self.decimal().map(|value| Numeric::pack(value.rescale(scale, rounding))))
+            .unwrap_or_else(|| self.clone())
+    }
+
+    fn to_integer<T: TryFrom<i128>>(&self, type_name: &str) -> Result<T> {
+        if !self.is_finite() {
+            let value = if self.is_nan() { "NaN" } else { "infinity" };
+            return Err(Error::unsupported(format!("cannot convert {value} to {type_name}")));
+        }
+        let integer = self.rescale(0, Rounding::Nearest).inline_parts().and_then(|(value, _)| T::try_from(value).ok());
+        integer.ok_or_else(|| Error::new(ErrorKind::NumericOutOfRange, format!("{type_name} out of range")))
+    }
+}
+
+impl From<i64> for Numeric {
+    fn from(value: i64) -> Numeric {
+        Numeric::from_scaled(i128::from(value), 0)
+    }
+}
+
+impl From<i128> for Numeric {
+    fn from(value: i128) -> Numeric {
+        Numeric::from_scaled(value, 0)
+    }
+}
+
+impl fmt::Display for Numeric {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = String::new();
+        self.write(&mut text);
+        f.write_str(&text)
+    }
+}
+
+impl fmt::Debug for Numeric {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// Returns the error for a value with too many digits.
+pub(crate) fn overflow() -> Error {
+    Error::new(ErrorKind::NumericOutOfRange, "value overflows numeric format")
+}

@@ -1,0 +1,123 @@
+//! Sums, averages and variances of `numeric` values.
+//!
+//! Invariant: running totals are exact and may exceed the limits of the type. Only results are rounded and checked.
+
+use super::Numeric;
+use super::decimal::{Decimal, Rounding, scale_up};
+use super::digits::quotient_scale;
+use atoll_model::Result;
+use num_traits::Signed;
+
+/// An exact sum of finite values. Small values are added to `recent` without allocation until it overflows.
+#[derive(Default)]
+struct Total {
+    recent: i128,
+    recent_scale: i32,
+    earlier: Decimal,
+}
+
+impl Total {
+    fn add_inline(&mut self, mantissa: i128, scale: i32) {
+        let common = self.recent_scale.max(scale);
+        let aligned = scale_up(self.recent, common - self.recent_scale).zip(scale_up(mantissa, common - scale));
+        (self.recent, self.recent_scale) = match aligned.and_then(|(a, b)| a.checked_add(b)) {
+            Some(sum) => (sum, common),
+            None => {
+                self.earlier = self.value();
+                (mantissa, scale)
+            }
+        };
+    }
+
+    fn add_decimal(&mut self, value: &Decimal) {
+        self.earlier = self.earlier.add(value);
+    }
+
+    fn value(&self) -> Decimal {
+        self.earlier.add(&Decimal::new(self.recent, self.recent_scale))
+    }
+}
+
+/// The state of `sum` and `avg`.
+#[derive(Default)]
+pub(crate) struct Sum {
+    count: i64,
+    finite: Total,
+    /// The float sum of the values that are not finite.
+    special: f64,
+}
+
+impl Sum {
+    pub(crate) fn push(&mut self, value: &Numeric) {
+        self.count += 1;
+        if let Some((mantissa, scale)) = value.inline_parts() {
+            self.finite.add_inline(mantissa, scale);
+        } else if let Some(value) = value.decimal() {
+            self.finite.add_decimal(&value);
+        } else {
+            self.special += value.class();
+        }
+    }
+
+    /// Returns the sum, or `None` if there are no values.
+    pub(crate) fn total(&self) -> Result<Option<Numeric>> {
+        match self.count {
+            0 => Ok(None),
+            _ if self.special.is_finite() => Numeric::pack(self.finite.value()).checked().map(Some),
+            _ => Ok(Some(Numeric::from_class(self.special))),
+        }
+    }
+
+    /// Returns the average, or `None` if there are no values.
+    pub(crate) fn average(&self) -> Result<Option<Numeric>> {
+        self.total()?.map(|total| total.div(&Numeric::from(self.count))).transpose()
+    }
+}
+
+/// The state of variances and standard deviations.
+#[derive(Default)]
+pub(crate) struct SumOfSquares {
+    values: Sum,
+    squares: Total,
+}
+
+impl SumOfSquares {
+    pub(crate) fn push(&mut self, value: &Numeric) {
+        self.values.push(value);
+        if let Some((mantissa, scale)) = value.inline_parts()
+            && let Some(square) = mantissa.checked_mul(mantissa)
+        {
+            self.squares.add_inline(square, 2 * scale);
+        } else if let Some(value) = value.decimal() {
+            self.squares.add_decimal(&value.mul(&value));
+        }
+    }
+
+    /// Returns the variance of a sample or a population, or `None` if there are too few values.
+    pub(crate) fn variance(&self, sample: bool) -> Result<Option<Numeric>> {
+        self.finish(sample, |variance| variance)
+    }
+
+    /// Returns the square root of the rounded variance, with the same scale.
+    pub(crate) fn deviation(&self, sample: bool) -> Result<Option<Numeric>> {
+        self.finish(sample, |variance| variance.sqrt(variance.scale))
+    }
+
+    fn finish(&self, sample: bool, from_variance: fn(Decimal) -> Decimal) -> Result<Option<Numeric>> {
+        let degrees_of_freedom = self.values.count - i64::from(sample);
+        if degrees_of_freedom <= 0 {
+            return Ok(None);
+        }
+        if !self.values.special.is_finite() {
+            return Ok(Some(Numeric::nan()));
+        }
+        let (count, sum) = (Decimal::new(self.values.count, 0), self.values.finite.value());
+        let numerator = count.mul(&self.squares.value()).add(&sum.mul(&sum).negate());
+        if !numerator.mantissa.is_positive() {
+            return Ok(Some(Numeric::ZERO));
+        }
+        let denominator = count.mul(&Decimal::new(degrees_of_freedom, 0));
+        let scale = numerator.with_digits(|a| denominator.with_digits(|b| quotient_scale(a, b)));
+        Numeric::pack(from_variance(numerator.div(&denominator, scale, Rounding::Nearest))).checked().map(Some)
+    }
+}

@@ -1,0 +1,89 @@
+//! The text format of `numeric`.
+//!
+//! Invariant: parsing the output restores both the value and its scale.
+
+use super::decimal::Decimal;
+use super::digits::{Digits, assemble};
+use super::{Numeric, Repr, overflow};
+use crate::types::float::{self, is_space, split_digits, split_sign};
+use atoll_model::Result;
+use atoll_model::text::invalid_text;
+use std::iter::repeat_n;
+
+/// An exponent of this magnitude is an overflow even if the digits are zero.
+const EXPONENT_LIMIT: i64 = (1 << 30) - 1;
+
+pub(super) fn parse(text: &str) -> Result<Numeric> {
+    let invalid = || invalid_text("numeric", text);
+    let trimmed = text.trim_matches(is_space);
+    let (negative, unsigned) = split_sign(trimmed);
+    let (integer, rest) = split_digits(unsigned);
+    let (fraction, rest) = rest.strip_prefix('.').map_or(("", rest), split_digits);
+    if integer.is_empty() && fraction.is_empty() {
+        if unsigned.eq_ignore_ascii_case("inf") || unsigned.eq_ignore_ascii_case("infinity") {
+            return Ok(Numeric::infinity(negative));
+        }
+        return if trimmed.eq_ignore_ascii_case("nan") { Ok(Numeric::nan()) } else { Err(invalid()) };
+    }
+    let (exponent, rest) = match rest.strip_prefix(['e', 'E']) {
+        Some(tail) => float::split_exponent(tail.trim_start_matches(is_space)).ok_or_else(invalid)?,
+        None => (0, rest),
+    };
+    if exponent.abs() >= EXPONENT_LIMIT {
+        return Err(overflow());
+    }
+    if !rest.is_empty() {
+        return Err(invalid());
+    }
+    let exponent = exponent - fraction.len() as i64;
+    let digits = integer.bytes().chain(fraction.bytes()).map(|digit| digit - b'0');
+    assemble(negative, digits, exponent, (-exponent).max(0))
+}
+
+/// Converts a float by way of its first `precision` significant digits.
+pub(super) fn from_float(value: f64, precision: usize) -> Result<Numeric> {
+    if value == 0.0 || !value.is_finite() {
+        return Ok(Numeric::from_class(value));
+    }
+    let rounded = float::DecimalForm::rounded(value.abs(), precision).trimmed();
+    let exponent = i64::from(rounded.exponent);
+    let mut buffer = itoa::Buffer::new();
+    let digits = buffer.format(rounded.digits).bytes().map(|digit| digit - b'0');
+    assemble(value < 0.0, digits, exponent, (-exponent).max(0))
+}
+
+pub(super) fn write(value: &Numeric, out: &mut String) {
+    if value.is_negative() {
+        out.push('-');
+    }
+    match value.0 {
+        Repr::NaN => out.push_str("NaN"),
+        Repr::Infinity { .. } => out.push_str("Infinity"),
+        _ => value.with_digits(|digits| write_digits(digits, out)),
+    }
+}
+
+fn write_digits(digits: Digits<'_>, out: &mut String) {
+    let scale = digits.scale as usize;
+    let (integer, fraction) = digits.text.split_at(digits.text.len().saturating_sub(scale));
+    out.push_str(if integer.is_empty() { "0" } else { integer });
+    if scale > 0 {
+        out.push('.');
+        out.extend(repeat_n('0', scale - fraction.len()));
+        out.push_str(fraction);
+    }
+}
+
+/// Formats the absolute value as `d.ddde+xx`. As in PostgreSQL, a significand that rounds to 10 is not normalized.
+pub(super) fn scientific(value: Decimal, decimals: i32) -> String {
+    let exponent = value.with_digits(|digits| digits.exponent());
+    let significand = Decimal::new(value.mantissa, value.scale + exponent);
+    let rounded = significand.round(decimals.min(significand.scale));
+    let mut out = String::new();
+    rounded.with_digits(|digits| write_digits(digits, &mut out));
+    if rounded.scale == 0 && decimals > 0 {
+        out.push('.');
+    }
+    out.extend(repeat_n('0', (decimals - rounded.scale) as usize));
+    format!("{out}e{exponent:+03}")
+}
