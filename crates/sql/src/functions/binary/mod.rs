@@ -1,0 +1,54 @@
+//! The functions on `bytea` and bit strings, encodings, hashes and random UUIDs.
+//!
+//! Invariant: positions in SQL count from 1, except those of the `get_…` and `set_…` functions, which count from 0.
+
+mod bits;
+mod bytes;
+mod character_set;
+mod encoding;
+mod position;
+
+use super::Environment;
+use crate::functions::registry::{Registry, scalar_functions};
+use crate::types::{Datum, Uuid};
+use md5::Md5;
+use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
+
+pub(super) fn register(registry: &mut Registry) {
+    scalar_functions! { registry, call;
+        "md5_text" (text: &str) => md5_hex(text.as_bytes());
+        "md5_bytea" (data: &[u8]) => md5_hex(data);
+        "sha224_bytea" (data: &[u8]) => Sha224::digest(data).to_vec();
+        "sha256_bytea" (data: &[u8]) => Sha256::digest(data).to_vec();
+        "sha384_bytea" (data: &[u8]) => Sha384::digest(data).to_vec();
+        "sha512_bytea" (data: &[u8]) => Sha512::digest(data).to_vec();
+        "gen_random_uuid" () => random_uuid(call.environment);
+    }
+    bits::register(registry);
+    bytes::register(registry);
+    character_set::register(registry);
+    encoding::register(registry);
+}
+
+fn md5_hex(data: &[u8]) -> String {
+    let mut text = String::new();
+    Datum::write_hex(&Md5::digest(data), &mut text);
+    text
+}
+
+/// Returns a UUID of version 4 (RFC 9562).
+fn random_uuid(environment: &dyn Environment) -> Uuid {
+    let mut bytes = [0_u8; 16];
+    environment.secure_random(&mut bytes);
+    bytes[6] = (bytes[6] & 0x0f) | 0x40;
+    bytes[8] = (bytes[8] & 0x3f) | 0x80;
+    Uuid(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn md5_is_written_in_hexadecimal() {
+        assert_eq!(super::md5_hex(b"abc"), "900150983cd24fb0d6963f7d28e17f72");
+    }
+}

@@ -1,0 +1,177 @@
+//! The text input of `inet` and `cidr`.
+//!
+//! Invariant: the abbreviated and irregular forms that PostgreSQL accepts have the same meaning here. The standard
+//! library's parsers reject most of them.
+
+use super::Inet;
+use std::net::IpAddr;
+
+/// Parses an address with an optional prefix length. The caller checks the host bits of a `cidr`.
+pub(super) fn parse(text: &str, cidr: bool) -> Option<Inet> {
+    let (address, prefix) = match text.split_once('/') {
+        Some((address, prefix)) => (address, Some(prefix)),
+        None => (text, None),
+    };
+    let value = if address.contains(':') {
+        ipv6(address, prefix)?
+    } else if cidr {
+        ipv4_network(address, prefix)?
+    } else {
+        ipv4_host(address, prefix)?
+    };
+    (value.prefix <= value.width()).then_some(value)
+}
+
+/// Parses an IPv4 `inet`. It may omit trailing octets that the prefix does not fully cover.
+fn ipv4_host(address: &str, prefix: Option<&str>) -> Option<Inet> {
+    let octets = decimal_octets(address.strip_suffix('.').unwrap_or(address))?;
+    let prefix = prefix.map_or(Some(32), decimal)?;
+    let address = IpAddr::from(padded::<4>(&octets)?);
+    (usize::from(prefix / 8) <= octets.len()).then_some(Inet { address, prefix })
+}
+
+/// Parses an IPv4 `cidr`. It may omit any trailing octets, and may be written in hexadecimal.
+fn ipv4_network(address: &str, prefix: Option<&str>) -> Option<Inet> {
+    let octets = match address.strip_prefix("0x").or_else(|| address.strip_prefix("0X")) {
+        Some(digits) => hexadecimal_octets(digits)?,
+        None => decimal_octets(address)?,
+    };
+    let address = IpAddr::from(padded::<4>(&octets)?);
+    let prefix = prefix.map_or_else(|| classful_prefix(&octets), decimal)?;
+    Some(Inet { address, prefix })
+}
+
+/// Returns the prefix length of the address class, extended to cover all the given octets.
+fn classful_prefix(octets: &[u8]) -> Option<u8> {
+    let class_prefix: u8 = match octets {
+        [224] => return Some(4),
+        [0..=127 | 224..=239, ..] => 8,
+        [128..=191, ..] => 16,
+        [192..=223, ..] => 24,
+        [_, ..] => 32,
+        [] => return None,
+    };
+    Some(class_prefix.max(u8::try_from(octets.len() * 8).ok()?))
+}
+
+fn ipv6(address: &str, prefix: Option<&str>) -> Option<Inet> {
+    // Before a prefix length, the address may end with one extra separator.
+    let address = match (address.strip_suffix(':'), address.strip_suffix('.')) {
+        (Some(rest), _) if prefix.is_some() && !rest.ends_with(':') && !rest.contains('.') => rest.to_string(),
+        (_, Some(rest)) if prefix.is_some() => format!("{rest}.0"),
+        _ => address.to_string(),
+    };
+    let octets: [u8; 16] = match address.split_once("::") {
+        Some((head, _)) if head.contains('.') => return None,
+        Some((head, tail)) => {
+            let (head, tail) = (ipv6_groups(head)?, ipv6_groups(tail)?);
+            if head.len() + tail.len() >= 16 {
+                return None;
+            }
+            let mut octets = padded::<16>(&head)?;
+            octets[16 - tail.len()..].copy_from_slice(&tail);
+            octets
+        }
+        None => ipv6_groups(&address)?.try_into().ok()?,
+    };
+    Some(Inet { address: IpAddr::from(octets), prefix: prefix.map_or(Some(128), strict_decimal)? })
+}
+
+/// Parses groups that are separated by single colons. The last one may be an IPv4 address.
+fn ipv6_groups(text: &str) -> Option<Vec<u8>> {
+    let mut octets = Vec::new();
+    let mut groups = text.split(':').filter(|_| !text.is_empty()).peekable();
+    while let Some(group) = groups.next() {
+        if group.contains('.') && groups.peek().is_none() {
+            octets.extend(embedded_ipv4(group)?);
+        } else if group.len() <= 4 && group.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            octets.extend(u16::from_str_radix(group, 16).ok()?.to_be_bytes());
+        } else {
+            return None;
+        }
+    }
+    Some(octets)
+}
+
+/// Parses the IPv4 part of an IPv6 address. Missing and empty octets are 0.
+fn embedded_ipv4(text: &str) -> Option<[u8; 4]> {
+    let octet = |part: &str| if part.is_empty() { Some(0) } else { strict_decimal(part) };
+    let octets: Vec<u8> = text.split('.').map(octet).collect::<Option<_>>()?;
+    padded::<4>(&octets).filter(|_| !text.ends_with('.'))
+}
+
+fn decimal_octets(text: &str) -> Option<Vec<u8>> {
+    text.split('.').map(decimal).collect()
+}
+
+/// Parses pairs of hexadecimal digits. A single last digit is the upper half of its octet.
+fn hexadecimal_octets(text: &str) -> Option<Vec<u8>> {
+    let digits: Vec<u8> = text.chars().map(|digit| digit.to_digit(16).map(|it| it as u8)).collect::<Option<_>>()?;
+    let octets = digits.chunks(2).map(|pair| pair[0] * 16 + pair.get(1).copied().unwrap_or(0));
+    (!digits.is_empty()).then(|| octets.collect())
+}
+
+fn decimal(text: &str) -> Option<u8> {
+    text.parse().ok().filter(|_| !text.starts_with('+'))
+}
+
+/// Parses a number without leading zeros.
+fn strict_decimal(text: &str) -> Option<u8> {
+    decimal(text).filter(|_| text.len() == 1 || !text.starts_with('0'))
+}
+
+/// Extends `octets` with zeros. Returns `None` if there are too many.
+fn padded<const N: usize>(octets: &[u8]) -> Option<[u8; N]> {
+    let mut result = [0; N];
+    result.get_mut(..octets.len())?.copy_from_slice(octets);
+    Some(result)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn normalized(text: &str, cidr: bool) -> Option<String> {
+        let mut out = String::new();
+        Inet::parse(text, cidr).ok()?.write(cidr, &mut out);
+        Some(out)
+    }
+
+    #[test]
+    fn inet_input_matches_postgresql() {
+        for (text, expected) in [
+            ("1.2.3.4.", "1.2.3.4"),
+            ("1.2/23", "1.2.0.0/23"),
+            ("001.2.3.4/0008", "1.2.3.4/8"),
+            ("::", "::"),
+            ("::1.2", "::1.2.0.0"),
+            ("::1..2./8", "::1.0.2.0/8"),
+            ("::1:/8", "::1/8"),
+            ("::0.0.1.2", "::102"),
+            ("::FFFF:0:0", "::ffff:0.0.0.0"),
+            ("1:0:0:2:0:0:3:0/128", "1::2:0:0:3:0"),
+        ] {
+            assert_eq!(normalized(text, false).as_deref(), Some(expected), "{text}");
+        }
+        for text in ["", "1.2", "1.2/24", "1.2.3.4/33", "+1.2.3.4", ":::", "::1:", "::1/08", "1::2:3:4:5:6:7:8"] {
+            assert_eq!(normalized(text, false), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn cidr_input_matches_postgresql() {
+        for (text, expected) in [
+            ("10", "10.0.0.0/8"),
+            ("128", "128.0.0.0/16"),
+            ("10.1.2", "10.1.2.0/24"),
+            ("224", "224.0.0.0/4"),
+            ("0xc0a", "192.160.0.0/24"),
+            ("10/32", "10.0.0.0/32"),
+        ] {
+            assert_eq!(normalized(text, true).as_deref(), Some(expected), "{text}");
+        }
+        for text in ["1.2.3.4/8", "1.2.", "0x", "0x123456789", "::1/64"] {
+            assert_eq!(normalized(text, true), None, "{text}");
+        }
+    }
+}
