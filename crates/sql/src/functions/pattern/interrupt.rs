@@ -1,0 +1,34 @@
+//! Interrupt checks for tight loops.
+//!
+//! Invariant: a check happens after a bounded amount of reported work, and short operations make none.
+
+use crate::functions::Environment;
+use atoll_model::Result;
+
+/// The amount of work between two checks, in units of roughly one character comparison.
+const CHECK_INTERVAL: usize = 1 << 16;
+
+/// Counts work, and checks for interrupts at regular intervals.
+pub(super) struct InterruptTimer<'a> {
+    environment: &'a dyn Environment,
+    work: usize,
+}
+
+impl<'a> InterruptTimer<'a> {
+    pub(super) fn new(environment: &'a dyn Environment) -> Self {
+        InterruptTimer { environment, work: 0 }
+    }
+
+    /// Records work that was done.
+    ///
+    /// # Errors
+    /// 57014 if the statement was cancelled.
+    pub(super) fn tick(&mut self, work: usize) -> Result<()> {
+        self.work += work;
+        if self.work < CHECK_INTERVAL {
+            return Ok(());
+        }
+        self.work = 0;
+        self.environment.check_interrupt()
+    }
+}

@@ -1,0 +1,63 @@
+//! Pattern matching: LIKE, SIMILAR TO and POSIX regular expressions.
+//!
+//! Invariant: matching checks for interrupts, because its time grows with the product of the lengths of the string and
+//! the pattern.
+
+mod interrupt;
+mod like;
+pub(crate) mod regex;
+mod regexp;
+mod similar;
+
+use super::registry::Registry;
+use atoll_model::{Error, ErrorKind};
+
+pub(super) fn register(registry: &mut Registry) {
+    like::register(registry);
+    regexp::register(registry);
+    similar::register(registry);
+}
+
+/// Returns the error for an ESCAPE clause with more than one character.
+fn invalid_escape_string() -> Error {
+    Error::new(ErrorKind::InvalidEscapeSequence, "invalid escape string")
+        .hint("Escape string must be empty or one character.")
+}
+
+#[cfg(test)]
+mod testing {
+    use crate::catalog::Function;
+    use crate::functions::{Call, Environment};
+    use crate::types::{Datum, Settings, TimestampTz};
+    use atoll_model::{Error, ErrorKind, Result};
+
+    /// A session whose statement may have been cancelled.
+    #[derive(Default)]
+    pub(super) struct Session {
+        pub(super) settings: Settings,
+        pub(super) cancelled: bool,
+    }
+
+    impl Environment for Session {
+        fn settings(&self) -> &Settings {
+            &self.settings
+        }
+        fn statement_time(&self) -> TimestampTz {
+            self.settings.now
+        }
+        fn clock_time(&self) -> TimestampTz {
+            self.settings.now
+        }
+        fn random(&self) -> u64 {
+            0
+        }
+        fn set_seed(&self, _seed: u64) {}
+        fn secure_random(&self, _bytes: &mut [u8]) {}
+        fn check_interrupt(&self) -> Result<()> {
+            if self.cancelled { Err(Error::new(ErrorKind::QueryCanceled, "canceling statement")) } else { Ok(()) }
+        }
+        fn call_session_function(&self, function: &Function, _call: &Call<'_>) -> Result<Datum> {
+            Err(Error::unsupported(function.name))
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! PostgreSQL's regular expressions, in advanced, extended and basic syntax.
+//!
+//! The match is the leftmost one. Among those, it is the longest, or the shortest if the pattern prefers that. Groups
+//! are assigned afterwards, by dividing the match among the parts of the pattern. No library has these semantics.
+//!
+//! A pattern is read by [`lexer`] and [`parser`], and [`compile`] turns it into an automaton and a dissection tree.
+//! [`simulate`] runs the automaton to find a match, and [`dissect`] assigns the groups and verifies back references.
+//!
+//! Invariants:
+//! - Without back references, finding a match takes time linear in the length of the text.
+//! - The size of a compiled pattern is bounded, and matching checks for interrupts.
+
+mod bracket;
+mod cache;
+mod charset;
+mod compile;
+mod dissect;
+mod error;
+mod escape;
+mod flags;
+mod lexer;
+mod matcher;
+mod nfa;
+mod parser;
+mod prefilter;
+mod simulate;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub(crate) use flags::{Flags, Syntax};
+pub(super) use matcher::Matcher;
+
+use crate::functions::Environment;
+use atoll_model::Result;
+use compile::Program;
+use std::sync::Arc;
+
+/// A compiled regular expression.
+#[derive(Debug)]
+pub(crate) struct Regex {
+    program: Program,
+}
+
+impl Regex {
+    /// Compiles a pattern, or takes it from the thread's cache.
+    ///
+    /// # Errors
+    /// 2201B if the pattern is invalid or too complex.
+    pub(crate) fn cached(pattern: &str, flags: Flags) -> Result<Arc<Regex>> {
+        if let Some(regex) = cache::get(pattern, flags) {
+            return Ok(regex);
+        }
+        let regex = Arc::new(Regex { program: compile::compile(parser::parse(pattern, flags)?)? });
+        cache::insert(pattern, flags, Arc::clone(&regex));
+        Ok(regex)
+    }
+
+    /// Returns true if the pattern matches any part of `text`.
+    ///
+    /// # Errors
+    /// 57014 if the statement was cancelled.
+    pub(crate) fn is_match(&self, text: &str, environment: &dyn Environment) -> Result<bool> {
+        match self.program.prefilter.next_start(text, 0) {
+            None => Ok(false),
+            Some(_) if self.program.prefilter.is_exact() => Ok(true),
+            Some(start) => Matcher::new(&self.program, text, Some(start), environment)?.has_match(),
+        }
+    }
+
+    /// Returns the matches that start after the first `skipped` characters. Constraints still see those characters.
+    ///
+    /// # Errors
+    /// 57014 if the statement was cancelled.
+    pub(super) fn matcher<'a>(
+        &'a self,
+        text: &'a str,
+        skipped: usize,
+        environment: &'a dyn Environment,
+    ) -> Result<Matcher<'a>> {
+        let start = text.char_indices().map(|(offset, _)| offset).chain([text.len()]).nth(skipped);
+        Matcher::new(&self.program, text, start, environment)
+    }
+}
