@@ -1,0 +1,32 @@
+//! Functions, operators, casts and aggregates on dates, times, timestamps and intervals.
+//!
+//! Invariant: a function on `timestamp` is the function on `timestamp with time zone` in UTC, so both share their code.
+
+mod aggregate;
+mod arithmetic;
+mod compare;
+mod construct;
+mod convert;
+mod current;
+mod extract;
+mod format;
+mod justify;
+mod series;
+mod truncate;
+mod unit;
+
+use crate::functions::registry::Registry;
+
+pub(super) fn register(registry: &mut Registry) {
+    aggregate::register(registry);
+    arithmetic::register(registry);
+    compare::register(registry);
+    construct::register(registry);
+    convert::register(registry);
+    current::register(registry);
+    extract::register(registry);
+    format::register(registry);
+    justify::register(registry);
+    series::register(registry);
+    truncate::register(registry);
+}

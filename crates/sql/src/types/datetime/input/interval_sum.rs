@@ -1,0 +1,96 @@
+//! Adds up the quantities of interval input.
+//!
+//! Invariant: a fraction of a year rounds to whole months. Fractions of the other units carry into the smaller fields,
+//! with 30 days in a month and 24 hours in a day.
+
+use super::{InputError, InputResult, Unit};
+use crate::types::datetime::Interval;
+use crate::types::datetime::calendar::{DAY, DAYS_PER_MONTH, HOUR, MINUTE, SECOND};
+use atoll_model::Result;
+
+/// A number whose two parts have the same sign.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Quantity {
+    pub(super) whole: i64,
+    pub(super) fraction: f64,
+}
+
+impl From<i64> for Quantity {
+    fn from(whole: i64) -> Self {
+        Quantity { whole, fraction: 0.0 }
+    }
+}
+
+/// The fields read so far. Years are separate because their overflow has its own SQLSTATE.
+#[derive(Default)]
+pub(super) struct IntervalSum {
+    years: i32,
+    months: i32,
+    days: i32,
+    pub(super) micros: i64,
+}
+
+impl IntervalSum {
+    pub(super) fn add_quantity(&mut self, quantity: Quantity, unit: Unit) -> InputResult<()> {
+        let result = match unit {
+            Unit::Microsecond => self.add_micros(quantity, 1),
+            Unit::Millisecond => self.add_micros(quantity, 1000),
+            Unit::Second => self.add_micros(quantity, SECOND),
+            Unit::Minute => self.add_micros(quantity, MINUTE),
+            Unit::Hour => self.add_micros(quantity, HOUR),
+            Unit::Day => self.add_days(quantity, 1),
+            Unit::Week => self.add_days(quantity, 7),
+            Unit::Month => self.add_months(quantity),
+            Unit::Year => self.add_years(quantity, 1),
+            Unit::Decade => self.add_years(quantity, 10),
+            Unit::Century => self.add_years(quantity, 100),
+            Unit::Millennium => self.add_years(quantity, 1000),
+            _ => return Err(InputError::Syntax),
+        };
+        result.ok_or(InputError::FieldRange)
+    }
+
+    fn add_micros(&mut self, quantity: Quantity, scale: i64) -> Option<()> {
+        let scaled = quantity.fraction * scale as f64;
+        // Exactly half a microsecond rounds toward zero.
+        let rounded = if scaled.fract().abs() > 0.5 { scaled.round() } else { scaled.trunc() };
+        self.micros = self.micros.checked_add(quantity.whole.checked_mul(scale)?)?.checked_add(rounded as i64)?;
+        Some(())
+    }
+
+    fn add_days(&mut self, quantity: Quantity, scale: i32) -> Option<()> {
+        let scaled = quantity.fraction * f64::from(scale);
+        self.days = add_scaled(self.days, quantity.whole, scale)?.checked_add(scaled as i32)?;
+        self.add_micros(Quantity { whole: 0, fraction: scaled.fract() }, DAY)
+    }
+
+    fn add_months(&mut self, quantity: Quantity) -> Option<()> {
+        self.months = add_scaled(self.months, quantity.whole, 1)?;
+        self.add_days(Quantity { whole: 0, fraction: quantity.fraction }, DAYS_PER_MONTH as i32)
+    }
+
+    fn add_years(&mut self, quantity: Quantity, scale: i32) -> Option<()> {
+        self.years = add_scaled(self.years, quantity.whole, scale)?;
+        let months = (quantity.fraction * f64::from(scale) * 12.0).round_ties_even();
+        self.months = self.months.checked_add(months as i32)?;
+        Some(())
+    }
+
+    pub(super) fn negated(&self) -> Option<IntervalSum> {
+        Some(IntervalSum {
+            years: self.years.checked_neg()?,
+            months: self.months.checked_neg()?,
+            days: self.days.checked_neg()?,
+            micros: self.micros.checked_neg()?,
+        })
+    }
+
+    pub(super) fn to_interval(&self) -> Result<Interval> {
+        let months = i64::from(self.years) * 12 + i64::from(self.months);
+        Interval::from_fields(months, self.days.into(), self.micros.into())
+    }
+}
+
+fn add_scaled(field: i32, value: i64, scale: i32) -> Option<i32> {
+    field.checked_add(i32::try_from(value).ok()?.checked_mul(scale)?)
+}

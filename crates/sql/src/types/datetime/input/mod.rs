@@ -1,0 +1,68 @@
+//! The input syntax of dates, times, timestamps and intervals.
+//!
+//! Invariant: text is first split into tokens, which a decoder then assigns to fields. No field can be given twice. The
+//! text that is decoded has a bounded length, apart from white space and ignored punctuation.
+
+mod decoder;
+mod fields;
+mod interval;
+mod interval_sum;
+mod iso_duration;
+mod keywords;
+mod numbers;
+mod tokens;
+
+pub(super) use decoder::{parse_date_time, parse_time};
+pub(super) use interval::{IntervalOptions, parse_interval};
+pub(crate) use keywords::{Keyword, Unit};
+pub(crate) use numbers::parse_offset;
+
+use super::zone::ZoneReference;
+use atoll_model::{Error, ErrorKind};
+
+/// The largest number of hours in a numeric zone offset.
+pub(super) const MAX_OFFSET_HOURS: i64 = 15;
+
+/// The value of a date or timestamp literal, before the range of its type is checked.
+pub(crate) enum DateTimeInput {
+    Infinity,
+    NegativeInfinity,
+    Finite { days: i64, time: i64, zone: Option<ZoneReference> },
+}
+
+/// The reason why input was rejected.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum InputError {
+    Syntax,
+    FieldRange,
+    /// The month or the day is out of range, which suggests a wrong field order.
+    MonthOrDayRange,
+    IntervalFieldRange,
+    OffsetRange,
+    UnknownZone(String),
+}
+
+type InputResult<T> = Result<T, InputError>;
+
+impl InputError {
+    /// Returns the SQL error for `text`, which was read as the named type.
+    pub(super) fn report(self, type_name: &str, text: &str) -> Error {
+        let error = |kind: ErrorKind, message: &str| Error::new(kind, format!("{message}: \"{text}\""));
+        let field_range = || error(ErrorKind::DatetimeOverflow, "date/time field value out of range");
+        match self {
+            InputError::Syntax => {
+                error(ErrorKind::InvalidDatetime, &format!("invalid input syntax for type {type_name}"))
+            }
+            InputError::FieldRange => field_range(),
+            InputError::MonthOrDayRange => field_range().hint("Perhaps you need a different \"datestyle\" setting."),
+            InputError::IntervalFieldRange => error(ErrorKind::IntervalOverflow, "interval field value out of range"),
+            InputError::OffsetRange => error(ErrorKind::InvalidZoneOffset, "time zone displacement out of range"),
+            InputError::UnknownZone(name) => ZoneReference::unknown(&name),
+        }
+    }
+}
+
+/// Returns a syntax error unless `condition` holds.
+fn require(condition: bool) -> InputResult<()> {
+    if condition { Ok(()) } else { Err(InputError::Syntax) }
+}

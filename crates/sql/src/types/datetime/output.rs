@@ -1,0 +1,144 @@
+//! The text formats of dates, times and timestamps in each `DateStyle`.
+//!
+//! Invariant: fractional seconds have no trailing zeros, and a year before AD 1 ends the text with ` BC`.
+
+use super::calendar::{CivilDate, Clock, split_days, weekday_name, year_of_era};
+use super::style::{DateFormat, DateOrder, DateStyle};
+use super::zone::Period;
+
+/// The number of characters of a zone abbreviation that a timestamp shows.
+const MAX_ABBREVIATION_CHARS: usize = 10;
+
+/// Writes an integer with leading zeros up to `width`, which includes a minus sign.
+pub(crate) fn write_integer(value: i64, width: usize, out: &mut String) {
+    let mut buffer = itoa::Buffer::new();
+    let digits = buffer.format(value.unsigned_abs());
+    if value < 0 {
+        out.push('-');
+    }
+    out.extend(std::iter::repeat_n('0', width.saturating_sub(digits.len() + usize::from(value < 0))));
+    out.push_str(digits);
+}
+
+pub(super) fn write_infinity(negative: bool, out: &mut String) {
+    out.push_str(if negative { "-infinity" } else { "infinity" });
+}
+
+/// Writes the magnitude of the seconds and their fraction. `width` applies to the whole seconds.
+pub(super) fn write_seconds(clock: Clock, width: usize, out: &mut String) {
+    write_integer(clock.second.abs(), width, out);
+    if clock.micro != 0 {
+        out.push('.');
+        write_integer(clock.micro.abs(), 6, out);
+        let length = out.trim_end_matches('0').len();
+        out.truncate(length);
+    }
+}
+
+/// Writes the magnitude of a duration as `H:MM:SS` with an optional fraction.
+pub(super) fn write_clock(clock: Clock, hour_width: usize, out: &mut String) {
+    write_integer(clock.hour.abs(), hour_width, out);
+    out.push(':');
+    write_integer(clock.minute.abs(), 2, out);
+    out.push(':');
+    write_seconds(clock, 2, out);
+}
+
+pub(super) fn write_time(micros: i64, out: &mut String) {
+    write_clock(Clock::from_micros(micros), 2, out);
+}
+
+/// Writes an offset as `±HH[:MM[:SS]]`.
+pub(super) fn write_offset(offset: i32, with_minutes: bool, out: &mut String) {
+    let seconds = i64::from(offset).abs();
+    out.push(if offset < 0 { '-' } else { '+' });
+    write_integer(seconds / 3600, 2, out);
+    if with_minutes || seconds % 3600 != 0 {
+        out.push(':');
+        write_integer(seconds / 60 % 60, 2, out);
+    }
+    if seconds % 60 != 0 {
+        out.push(':');
+        write_integer(seconds % 60, 2, out);
+    }
+}
+
+pub(super) fn write_date(date: CivilDate, style: DateStyle, out: &mut String) {
+    write_numeric_date(date, style, out);
+    write_era(date, out);
+}
+
+/// Writes a local time. A timestamp with time zone also has the zone's `period`.
+pub(super) fn write_timestamp(local: i64, period: Option<&Period>, style: DateStyle, out: &mut String) {
+    let (days, time) = split_days(local);
+    let date = CivilDate::from_days(days);
+    if style.format == DateFormat::Postgres {
+        write_named_day(days, date, style.order, out);
+        write_time(time, out);
+        out.push(' ');
+        write_integer(year_of_era(date.year), 4, out);
+    } else {
+        write_numeric_date(date, style, out);
+        out.push(' ');
+        write_time(time, out);
+    }
+    match period {
+        Some(period) if style.format == DateFormat::Iso => write_offset(period.offset, false, out),
+        Some(period) => {
+            out.push(' ');
+            out.extend(period.abbreviation.chars().take(MAX_ABBREVIATION_CHARS));
+        }
+        None => {}
+    }
+    write_era(date, out);
+}
+
+/// Writes a local time in the ISO 8601 form of `to_json`.
+pub(super) fn write_json_timestamp(local: i64, offset: Option<i32>, out: &mut String) {
+    let (days, time) = split_days(local);
+    let date = CivilDate::from_days(days);
+    write_numeric_date(date, DateStyle::default(), out);
+    out.push('T');
+    write_time(time, out);
+    if let Some(offset) = offset {
+        write_offset(offset, true, out);
+    }
+    write_era(date, out);
+}
+
+/// Writes the start of a timestamp in the Postgres style, such as `Wed Dec 17 `.
+fn write_named_day(days: i64, date: CivilDate, order: DateOrder, out: &mut String) {
+    let month = &date.month_name()[..3];
+    out.extend([&weekday_name(days)[..3], " "]);
+    if order == DateOrder::Dmy {
+        write_integer(date.day, 2, out);
+        out.extend([" ", month]);
+    } else {
+        out.extend([month, " "]);
+        write_integer(date.day, 2, out);
+    }
+    out.push(' ');
+}
+
+fn write_numeric_date(date: CivilDate, style: DateStyle, out: &mut String) {
+    let (year, month, day) = ((year_of_era(date.year), 4), (date.month, 2), (date.day, 2));
+    let ordered = if style.order == DateOrder::Dmy { [day, month, year] } else { [month, day, year] };
+    let (fields, separator) = match style.format {
+        DateFormat::Iso => ([year, month, day], '-'),
+        DateFormat::German => ([day, month, year], '.'),
+        DateFormat::Sql => (ordered, '/'),
+        DateFormat::Postgres => (ordered, '-'),
+    };
+    for (index, (value, width)) in fields.into_iter().enumerate() {
+        if index > 0 {
+            out.push(separator);
+        }
+        write_integer(value, width, out);
+    }
+}
+
+fn write_era(date: CivilDate, out: &mut String) {
+    if date.year <= 0 {
+        out.push_str(" BC");
+    }
+}
