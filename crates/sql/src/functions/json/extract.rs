@@ -1,0 +1,201 @@
+//! The functions and operators that read parts of a JSON value or search it.
+//!
+//! Invariant: where several parts of a `json` value match a path, the last one is the result.
+
+use super::value::{Input, Output, Value};
+use super::{cannot_call, invalid_argument};
+use crate::functions::registry::{Registry, scalar_functions, set_functions, single_column};
+use crate::functions::{Call, Rows};
+use crate::types::json::{Document, Escapes, Kind, Node, order, parse_index, resolve_index};
+use crate::types::{Array, Datum, Jsonb};
+use atoll_model::Result;
+use smol_str::SmolStr;
+use std::collections::HashSet;
+
+pub(super) fn register(registry: &mut Registry) {
+    scalar_functions! { registry, call;
+        "json_object_field" (json: &str, key: &str) => select(json, &[Step::key(key)], Output::Json)?;
+        "json_object_field_text" (json: &str, key: &str) => select(json, &[Step::key(key)], Output::Text)?;
+        "json_array_element" (json: &str, index: i32) => select(json, &[Step::index(index)], Output::Json)?;
+        "json_array_element_text" (json: &str, index: i32) => select(json, &[Step::index(index)], Output::Text)?;
+        "json_extract_path" (json: &str, path: &Array) => json_path(json, path, Output::Json)?;
+        "json_extract_path_text" (json: &str, path: &Array) => json_path(json, path, Output::Text)?;
+        "jsonb_object_field" (json: &Jsonb, key: &str) => json.field(key).cloned();
+        "jsonb_object_field_text" (json: &Jsonb, key: &str) => as_text(json.field(key))?;
+        "jsonb_array_element" (json: &Jsonb, index: i32) => jsonb_element(json, index).cloned();
+        "jsonb_array_element_text" (json: &Jsonb, index: i32) => as_text(jsonb_element(json, index))?;
+        "jsonb_extract_path" (json: &Jsonb, path: &Array) => jsonb_path(json, path).cloned();
+        "jsonb_extract_path_text" (json: &Jsonb, path: &Array) => as_text(jsonb_path(json, path))?;
+        "json_typeof" | "jsonb_typeof" (json: &Datum) => type_name(json)?;
+        "json_array_length" | "jsonb_array_length" (json: &Datum) => array_length(json)?;
+        "jsonb_contains" (outer: &Jsonb, inner: &Jsonb) => contains(call, outer, inner)?;
+        "jsonb_contained" (inner: &Jsonb, outer: &Jsonb) => contains(call, outer, inner)?;
+        "jsonb_exists" (json: &Jsonb, key: &str) => has_key(json, key);
+        "jsonb_exists_any" (json: &Jsonb, keys: &Array) => has_keys(json, keys).contains(&true);
+        "jsonb_exists_all" (json: &Jsonb, keys: &Array) => !has_keys(json, keys).contains(&false);
+    }
+    set_functions! { registry, call;
+        "json_each" | "jsonb_each" (json: &Datum) => each(json, Output::Json)?;
+        "json_each_text" | "jsonb_each_text" (json: &Datum) => each(json, Output::Text)?;
+        "json_array_elements" | "jsonb_array_elements" (json: &Datum) => elements(json, Output::Json)?;
+        "json_array_elements_text" | "jsonb_array_elements_text" (json: &Datum) => elements(json, Output::Text)?;
+        "json_object_keys" (json: &Datum) => keys("json_object_keys", json)?;
+        "jsonb_object_keys" (json: &Datum) => keys("jsonb_object_keys", json)?;
+    }
+}
+
+/// One step into a `json` value: the key that it selects in an object, and the index that it selects in an array.
+struct Step<'a> {
+    key: Option<&'a str>,
+    index: Option<i32>,
+}
+
+impl<'a> Step<'a> {
+    fn key(key: &'a str) -> Self {
+        Step { key: Some(key), index: None }
+    }
+
+    fn index(index: i32) -> Self {
+        Step { key: None, index: Some(index) }
+    }
+
+    /// Appends the children of `node` that match.
+    fn find<'d>(&self, node: Node<'d>, matches: &mut Vec<Node<'d>>) -> Result<()> {
+        match (node.kind(), self.key, self.index) {
+            (Kind::Object, Some(wanted), _) => {
+                for (key, value) in node.members() {
+                    if key.unquoted()? == wanted {
+                        matches.push(value);
+                    }
+                }
+            }
+            (Kind::Array, _, Some(index)) => {
+                let position = resolve_index(index, node.children().count());
+                matches.extend(position.and_then(|position| node.children().nth(position)));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn select(json: &str, path: &[Step<'_>], output: Output) -> Result<Datum> {
+    let document = Document::parse(json, Escapes::Representable)?;
+    let mut nodes = vec![document.root()];
+    for step in path {
+        for node in std::mem::take(&mut nodes) {
+            step.find(node, &mut nodes)?;
+        }
+    }
+    let Some(&node) = nodes.last() else { return Ok(Datum::Null) };
+    if path.is_empty() {
+        // PostgreSQL keeps the whitespace before a top-level scalar.
+        match (output, node.kind()) {
+            (Output::Json, kind) if kind.is_scalar() => return Ok(Datum::Json(SmolStr::new(json.trim_end()))),
+            (Output::Text, Kind::Number | Kind::Bool) => return Ok(Datum::from(json.trim_end())),
+            _ => {}
+        }
+    }
+    Value::Json(node).to_datum(output)
+}
+
+/// Returns the elements of a `text[]`, with `None` for NULL.
+fn strings(array: &Array) -> impl Iterator<Item = Option<&str>> {
+    array.elements().iter().map(|element| element.get::<Option<&str>>().ok().flatten())
+}
+
+fn json_path(json: &str, path: &Array, output: Output) -> Result<Datum> {
+    let steps: Option<Vec<Step<'_>>> =
+        strings(path).map(|step| step.map(|step| Step { key: Some(step), index: parse_index(step) })).collect();
+    steps.map_or(Ok(Datum::Null), |steps| select(json, &steps, output))
+}
+
+fn jsonb_path<'a>(json: &'a Jsonb, path: &Array) -> Option<&'a Jsonb> {
+    strings(path).try_fold(json, |value, step| value.child(step?))
+}
+
+/// As in PostgreSQL, a scalar counts as an array with one element.
+fn jsonb_element(json: &Jsonb, index: i32) -> Option<&Jsonb> {
+    if json.kind() == Kind::Object {
+        return None;
+    }
+    let elements = json.as_elements();
+    elements.get(resolve_index(index, elements.len())?)
+}
+
+fn as_text(value: Option<&Jsonb>) -> Result<Datum> {
+    value.map_or(Ok(Datum::Null), |value| Value::Jsonb(value).to_datum(Output::Text))
+}
+
+fn type_name(json: &Datum) -> Result<&'static str> {
+    Input::new(json, Escapes::Any).map(|input| input.root().kind().name())
+}
+
+fn array_length(json: &Datum) -> Result<i32> {
+    let input = Input::new(json, Escapes::Any)?;
+    let root = input.root();
+    match (root.kind(), root) {
+        (Kind::Array, Value::Json(array)) => Ok(array.children().count() as i32),
+        (Kind::Array, Value::Jsonb(array)) => Ok(array.as_elements().len() as i32),
+        (Kind::Object, _) => Err(invalid_argument("cannot get array length of a non-array")),
+        _ => Err(invalid_argument("cannot get array length of a scalar")),
+    }
+}
+
+fn contains(call: &Call<'_>, outer: &Jsonb, inner: &Jsonb) -> Result<bool> {
+    order::contains(outer, inner, &|| call.environment.check_interrupt())
+}
+
+/// Returns true if `key` is a key of an object, a string in an array, or the string itself.
+fn has_key(json: &Jsonb, key: &str) -> bool {
+    json.field(key).is_some() || json.as_elements().iter().any(|element| element.as_str() == Some(key))
+}
+
+/// Returns [`has_key`] for each key that is not NULL, without searching an array once for each.
+fn has_keys(json: &Jsonb, keys: &Array) -> Vec<bool> {
+    let elements: HashSet<&str> = json.as_elements().iter().filter_map(Jsonb::as_str).collect();
+    strings(keys).flatten().map(|key| json.field(key).is_some() || elements.contains(key)).collect()
+}
+
+fn each(json: &Datum, output: Output) -> Result<Rows> {
+    let input = Input::new(json, Escapes::Representable)?;
+    let root = input.root();
+    match (root.kind(), root) {
+        (Kind::Object, _) => {}
+        (_, Value::Jsonb(_)) => return Err(cannot_call(&format!("jsonb_each{}", output.suffix()), "a non-object")),
+        (Kind::Array, _) => return Err(invalid_argument("cannot deconstruct an array as an object")),
+        _ => return Err(invalid_argument("cannot deconstruct a scalar")),
+    }
+    let mut rows: Vec<Result<Vec<Datum>>> = Vec::new();
+    for (key, value) in root.members()? {
+        rows.push(Ok(vec![Datum::from(&*key), value.to_datum(output)?]));
+    }
+    Ok(Box::new(rows.into_iter()))
+}
+
+fn elements(json: &Datum, output: Output) -> Result<Rows> {
+    let input = Input::new(json, if output == Output::Text { Escapes::Representable } else { Escapes::Any })?;
+    let root = input.root();
+    let function = || format!("json_array_elements{}", output.suffix());
+    match (root.kind(), root) {
+        (Kind::Array, _) => {}
+        (Kind::Object, Value::Json(_)) => return Err(cannot_call(&function(), "a non-array")),
+        (_, Value::Json(_)) => return Err(cannot_call(&function(), "a scalar")),
+        (Kind::Object, _) => return Err(invalid_argument("cannot extract elements from an object")),
+        _ => return Err(invalid_argument("cannot extract elements from a scalar")),
+    }
+    let values = root.elements().into_iter().map(|element| element.to_datum(output)).collect::<Result<Vec<_>>>()?;
+    Ok(single_column(values.into_iter()))
+}
+
+fn keys(function: &str, json: &Datum) -> Result<Rows> {
+    let input = Input::new(json, Escapes::Representable)?;
+    let root = input.root();
+    match root.kind() {
+        Kind::Object => {}
+        Kind::Array => return Err(cannot_call(function, "an array")),
+        _ => return Err(cannot_call(function, "a scalar")),
+    }
+    let keys: Vec<Datum> = root.members()?.into_iter().map(|(key, _)| Datum::from(&*key)).collect();
+    Ok(single_column(keys.into_iter()))
+}

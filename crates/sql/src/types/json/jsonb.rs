@@ -1,0 +1,328 @@
+//! The `jsonb` type: an immutable tree whose subtrees can be shared.
+//!
+//! Invariants:
+//! - The keys of an object are distinct, and sorted by length and then bytewise.
+//! - Numbers are finite.
+//! - An array or object respects the limits on depth and size. A shared subtree counts each time it occurs.
+
+use super::{Document, Escapes, Kind, Node};
+use super::{check_depth, decode_text, edit, encode_text, order, parse_index, printer, quoted_size, resolve_index};
+use crate::stack::grow;
+use crate::types::{Datum, Numeric};
+use atoll_model::{Error, ErrorKind, Result, check_value_size};
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// A `jsonb` value.
+#[derive(Clone, PartialEq)]
+pub enum Jsonb {
+    /// `null`
+    Null,
+    /// `true` or `false`
+    Bool(bool),
+    /// A finite number.
+    Number(Numeric),
+    /// A string.
+    String(Arc<str>),
+    /// An array. [`Jsonb::array`] creates one.
+    Array(Arc<Container<Jsonb>>),
+    /// An object. [`Jsonb::object`] creates one.
+    Object(Arc<Container<Member>>),
+}
+
+/// A key of an object, with its value.
+pub type Member = (Arc<str>, Jsonb);
+
+/// The elements of an array or the members of an object. It dereferences to a slice.
+#[derive(Debug)]
+pub struct Container<T> {
+    items: Box<[T]>,
+    /// The number of bytes in the text format.
+    size: usize,
+    /// The levels of arrays and objects, including this one.
+    depth: usize,
+}
+
+impl<T> Container<T> {
+    /// Collects `items`, and stops as soon as they exceed a limit. `measure` returns an item's size and depth.
+    fn collect(items: impl Iterator<Item = Result<T>>, measure: fn(&T) -> (usize, usize)) -> Result<Arc<Self>> {
+        let (mut collected, mut size, mut depth) = (Vec::new(), 0, 1);
+        for item in items {
+            let item = item?;
+            let (item_size, item_depth) = measure(&item);
+            // Each item comes with a comma and a space, and the first with the brackets instead.
+            size += item_size + 2;
+            depth = usize::max(depth, item_depth + 1);
+            check_value_size(size)?;
+            check_depth(depth)?;
+            collected.push(item);
+        }
+        Ok(Arc::new(Container { items: collected.into_boxed_slice(), size: usize::max(size, 2), depth }))
+    }
+}
+
+impl Container<Member> {
+    /// Returns the position of the member with the given key.
+    pub fn position(&self, key: &str) -> Option<usize> {
+        self.items.binary_search_by(|member| compare_keys(&member.0, key)).ok()
+    }
+}
+
+impl<T> Deref for Container<T> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        &self.items
+    }
+}
+
+impl<T: PartialEq> PartialEq for Container<T> {
+    fn eq(&self, other: &Self) -> bool {
+        self.size == other.size && grow(|| self.items == other.items)
+    }
+}
+
+impl<T> Drop for Container<T> {
+    fn drop(&mut self) {
+        if self.depth > 1 {
+            let items = std::mem::take(&mut self.items);
+            grow(move || drop(items));
+        }
+    }
+}
+
+fn compare_keys(a: &str, b: &str) -> Ordering {
+    a.len().cmp(&b.len()).then_with(|| a.cmp(b))
+}
+
+impl Jsonb {
+    /// Creates an array.
+    ///
+    /// # Errors
+    /// 54000 if it is too large, 54001 if it is nested too deeply.
+    pub fn array(elements: impl IntoIterator<Item = Jsonb>) -> Result<Jsonb> {
+        Jsonb::try_array(elements.into_iter().map(Ok))
+    }
+
+    /// Creates an array from elements that are computed on demand.
+    ///
+    /// # Errors
+    /// The first error in `elements`, or those of [`Jsonb::array`].
+    pub fn try_array(elements: impl Iterator<Item = Result<Jsonb>>) -> Result<Jsonb> {
+        Container::collect(elements, |element: &Jsonb| (element.text_size(), element.depth())).map(Jsonb::Array)
+    }
+
+    /// Creates an object. Of several members with the same key, it keeps the last.
+    ///
+    /// # Errors
+    /// 54000 if it is too large, 54001 if it is nested too deeply.
+    pub fn object(mut members: Vec<Member>) -> Result<Jsonb> {
+        // The sort is stable, and `dedup_by` keeps the first of each run.
+        members.reverse();
+        members.sort_by(|a, b| compare_keys(&a.0, &b.0));
+        members.dedup_by(|a, b| a.0 == b.0);
+        let measure = |(key, value): &Member| (quoted_size(key) + 2 + value.text_size(), value.depth());
+        Container::collect(members.into_iter().map(Ok), measure).map(Jsonb::Object)
+    }
+
+    /// Parses the text format.
+    ///
+    /// # Errors
+    /// 22P02 for malformed JSON, 22P05 for `\u0000`, 22003 for a number that is out of range, 54000 or 54001 if the
+    /// value exceeds a limit.
+    pub fn parse(text: &str) -> Result<Jsonb> {
+        let document = Document::parse(text, Escapes::Representable)?;
+        from_node(document.root(), &mut 0)
+    }
+
+    /// Writes the text format.
+    pub fn write(&self, out: &mut String) {
+        printer::write(self, out);
+    }
+
+    /// Reads the binary format.
+    ///
+    /// # Errors
+    /// 22P03 for an unknown version, 22021 for invalid UTF-8, and those of [`Jsonb::parse`].
+    pub fn decode(bytes: &[u8]) -> Result<Jsonb> {
+        Jsonb::parse(decode_text(bytes, "jsonb")?)
+    }
+
+    /// Appends the binary format.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        encode_text(out, |text| self.write(text));
+    }
+
+    /// Compares two values in SQL's order.
+    pub fn compare(&self, other: &Jsonb) -> Ordering {
+        order::compare(self, other)
+    }
+
+    /// Appends the comparison key.
+    pub fn append_key(&self, out: &mut Vec<u8>) {
+        order::append_key(self, out);
+    }
+
+    /// Returns `self[a][b]…`, or `None` for SQL's NULL. Each step is an integer, a string or NULL.
+    ///
+    /// # Errors
+    /// XX000 if a step has another type.
+    pub fn subscript(&self, path: &[Datum]) -> Result<Option<Jsonb>> {
+        let Some(steps) = subscript_steps(path)? else { return Ok(None) };
+        Ok(steps.iter().try_fold(self, |value, step| value.child(step)).cloned())
+    }
+
+    /// Returns `target` after `SET target[a][b]… = value`. Missing arrays and objects on the path are created.
+    ///
+    /// # Errors
+    /// 22004 for a NULL step, 22P02 if an array's step is not an integer, 22023 if the path crosses a scalar or an
+    /// index is before the first element, 54000 or 54001 if the result exceeds a limit.
+    pub fn assign(target: Option<&Jsonb>, path: &[Datum], value: Option<&Jsonb>) -> Result<Jsonb> {
+        let steps = subscript_steps(path)?.ok_or_else(|| {
+            Error::new(ErrorKind::NullValueNotAllowed, "jsonb subscript in assignment must not be null")
+        })?;
+        let target = match (target, path.first()) {
+            (Some(target), _) => target.clone(),
+            (None, Some(Datum::Int4(_))) => Jsonb::array([])?,
+            (None, _) => Jsonb::object(Vec::new())?,
+        };
+        let steps: Vec<Option<&str>> = steps.iter().map(|step| Some(step.as_str())).collect();
+        let value = value.cloned().unwrap_or(Jsonb::Null);
+        edit::apply(&target, &steps, edit::Edit::Assign(&value))
+    }
+
+    /// Returns the value of a key, if this is an object.
+    pub fn field(&self, key: &str) -> Option<&Jsonb> {
+        let Jsonb::Object(members) = self else { return None };
+        members.position(key).map(|position| &members[position].1)
+    }
+
+    /// Follows one step of a path: a key of an object, or an index of an array.
+    pub(crate) fn child(&self, step: &str) -> Option<&Jsonb> {
+        match self {
+            Jsonb::Array(elements) => elements.get(resolve_index(parse_index(step)?, elements.len())?),
+            _ => self.field(step),
+        }
+    }
+
+    /// Returns the elements of an array. Any other value counts as an array that contains only this value.
+    pub(crate) fn as_elements(&self) -> &[Jsonb] {
+        match self {
+            Jsonb::Array(elements) => &elements.items,
+            _ => std::slice::from_ref(self),
+        }
+    }
+
+    /// Returns the members of an object. Any other value has none.
+    pub(crate) fn members(&self) -> &[Member] {
+        match self {
+            Jsonb::Object(members) => &members.items,
+            _ => &[],
+        }
+    }
+
+    /// Returns the contents of a string.
+    pub(crate) fn as_str(&self) -> Option<&str> {
+        match self {
+            Jsonb::String(text) => Some(&**text),
+            _ => None,
+        }
+    }
+
+    /// Returns the contents of a string, or the text format of any other value.
+    pub(crate) fn unquoted(&self) -> Cow<'_, str> {
+        self.as_str().map_or_else(|| Cow::Owned(self.to_string()), Cow::Borrowed)
+    }
+
+    /// Returns the kind of the value.
+    pub(crate) fn kind(&self) -> Kind {
+        match self {
+            Jsonb::Null => Kind::Null,
+            Jsonb::Bool(_) => Kind::Bool,
+            Jsonb::Number(_) => Kind::Number,
+            Jsonb::String(_) => Kind::String,
+            Jsonb::Array(_) => Kind::Array,
+            Jsonb::Object(_) => Kind::Object,
+        }
+    }
+
+    /// Returns the number of bytes in the text format. For an array or object, this takes constant time.
+    pub fn text_size(&self) -> usize {
+        match self {
+            Jsonb::Null | Jsonb::Bool(true) => 4,
+            Jsonb::Bool(false) => 5,
+            Jsonb::Number(number) => number_size(number),
+            Jsonb::String(text) => quoted_size(text),
+            Jsonb::Array(elements) => elements.size,
+            Jsonb::Object(members) => members.size,
+        }
+    }
+
+    fn depth(&self) -> usize {
+        match self {
+            Jsonb::Array(elements) => elements.depth,
+            Jsonb::Object(members) => members.depth,
+            _ => 0,
+        }
+    }
+}
+
+/// Writes the text format.
+impl fmt::Display for Jsonb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = String::new();
+        self.write(&mut text);
+        f.write_str(&text)
+    }
+}
+
+impl fmt::Debug for Jsonb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+fn number_size(number: &Numeric) -> usize {
+    let Some(mantissa) = number.to_scaled(number.scale()) else { return number.to_string().len() };
+    let digits = mantissa.unsigned_abs().checked_ilog10().map_or(1, |log| log as usize + 1);
+    let scale = usize::from(number.scale());
+    usize::from(mantissa < 0) + digits.max(scale + 1) + usize::from(scale > 0)
+}
+
+/// Converts a parsed value. `expanded` is the total size of the numbers with an exponent so far, which can far exceed
+/// the size of the input.
+fn from_node(node: Node<'_>, expanded: &mut usize) -> Result<Jsonb> {
+    match node.kind() {
+        Kind::Null => Ok(Jsonb::Null),
+        Kind::Bool => Ok(Jsonb::Bool(node.text() == "true")),
+        Kind::String => Ok(Jsonb::String(Arc::from(node.unquoted()?))),
+        Kind::Number => {
+            let number = Jsonb::Number(Numeric::parse(node.text())?);
+            if node.text().contains(['e', 'E']) {
+                *expanded += number.text_size();
+                check_value_size(*expanded)?;
+            }
+            Ok(number)
+        }
+        Kind::Array => grow(|| Jsonb::try_array(node.children().map(|child| from_node(child, expanded)))),
+        Kind::Object => grow(|| {
+            let mut members: Vec<Member> = Vec::new();
+            for (key, value) in node.members() {
+                members.push((Arc::from(key.unquoted()?), from_node(value, expanded)?));
+            }
+            Jsonb::object(members)
+        }),
+    }
+}
+
+/// Returns the subscripts as path elements, or `None` if one is NULL.
+fn subscript_steps(path: &[Datum]) -> Result<Option<Vec<String>>> {
+    let step = |datum: &Datum| match datum {
+        Datum::Int4(index) => Ok(Some(index.to_string())),
+        _ => datum.get::<Option<&str>>().map(|key| key.map(str::to_owned)),
+    };
+    path.iter().map(step).collect()
+}

@@ -1,0 +1,104 @@
+//! The types `json`, `jsonb` and `jsonpath`.
+//!
+//! Invariant: no parsed document and no [`Jsonb`] has more than [`MAX_DEPTH`] levels of arrays and objects.
+
+mod document;
+pub(crate) mod edit;
+mod jsonb;
+mod lexer;
+pub(crate) mod order;
+pub(crate) mod path;
+mod printer;
+mod string;
+
+pub use document::validate;
+pub(crate) use document::{Document, Escapes, Node};
+pub use jsonb::{Container, Jsonb, Member};
+pub use path::JsonPath;
+pub(crate) use printer::pretty;
+pub(crate) use string::{quoted_size, write_quoted};
+
+use atoll_model::{Error, ErrorKind, Result};
+
+/// The maximum nesting of arrays and objects.
+pub const MAX_DEPTH: usize = 2000;
+
+/// The first byte of the binary formats of `jsonb` and `jsonpath`. The text format follows it.
+const FORMAT_VERSION: u8 = 1;
+
+/// The kind of a JSON value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    Null,
+    Bool,
+    Number,
+    String,
+    Array,
+    Object,
+}
+
+impl Kind {
+    /// Returns the name that `json_typeof` uses.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Kind::Null => "null",
+            Kind::Bool => "boolean",
+            Kind::Number => "number",
+            Kind::String => "string",
+            Kind::Array => "array",
+            Kind::Object => "object",
+        }
+    }
+
+    /// Returns true unless the value is an array or an object.
+    pub(crate) fn is_scalar(self) -> bool {
+        !matches!(self, Kind::Array | Kind::Object)
+    }
+}
+
+/// Reads a path element as an array index. As in PostgreSQL, whitespace may precede the number but not follow it.
+pub(crate) fn parse_index(step: &str) -> Option<i32> {
+    step.trim_start_matches([' ', '\t', '\n', '\x0b', '\x0c', '\r']).parse().ok()
+}
+
+/// Returns the position of an array element, or `None` if it is out of range. A negative index counts from the end.
+pub(crate) fn resolve_index(index: i32, length: usize) -> Option<usize> {
+    let distance = index.unsigned_abs() as usize;
+    if index < 0 { length.checked_sub(distance) } else { (distance < length).then_some(distance) }
+}
+
+fn too_deep() -> Error {
+    Error::new(ErrorKind::StatementTooComplex, "stack depth limit exceeded")
+}
+
+fn check_depth(depth: usize) -> Result<()> {
+    if depth <= MAX_DEPTH {
+        return Ok(());
+    }
+    Err(too_deep().detail(format!("A JSON value may have at most {MAX_DEPTH} levels.")))
+}
+
+/// Returns the text in the binary format of `jsonb` or `jsonpath`.
+fn decode_text<'a>(bytes: &'a [u8], type_name: &str) -> Result<&'a str> {
+    match bytes.split_first() {
+        Some((&FORMAT_VERSION, text)) => std::str::from_utf8(text)
+            .ok()
+            .filter(|text| !text.contains('\0'))
+            .ok_or_else(|| Error::new(ErrorKind::InvalidEncoding, "invalid byte sequence for encoding \"UTF8\"")),
+        Some((version, _)) => {
+            Err(Error::new(ErrorKind::InvalidBinary, format!("unsupported {type_name} version number {version}")))
+        }
+        None => Err(Error::new(ErrorKind::InvalidBinary, "insufficient data left in message")),
+    }
+}
+
+/// Appends the binary format of the `jsonb` or `jsonpath` value whose text `write` produces.
+fn encode_text(out: &mut Vec<u8>, write: impl FnOnce(&mut String)) {
+    let mut text = String::new();
+    write(&mut text);
+    out.push(FORMAT_VERSION);
+    out.extend_from_slice(text.as_bytes());
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,82 @@
+//! The text format of `jsonb`, on one line or indented.
+
+use super::{Jsonb, write_quoted};
+use crate::stack::grow;
+use atoll_model::{Result, check_value_size};
+
+const INDENT: usize = 4;
+
+/// Writes `value` on one line.
+pub(super) fn write(value: &Jsonb, out: &mut String) {
+    write_value(value, None, out);
+}
+
+/// Returns the text of `jsonb_pretty`.
+///
+/// # Errors
+/// 54000 if it is too large.
+pub(crate) fn pretty(value: &Jsonb) -> Result<String> {
+    check_value_size(value.text_size().saturating_add(line_breaks_size(value, 0)))?;
+    let mut out = String::new();
+    write_value(value, Some(0), &mut out);
+    Ok(out)
+}
+
+/// Returns the size of the line breaks and the indentation within a value whose own line is indented by `indent`.
+fn line_breaks_size(value: &Jsonb, indent: usize) -> usize {
+    let add_line = |size: usize, child: &Jsonb| {
+        size.saturating_add(1 + indent + INDENT).saturating_add(line_breaks_size(child, indent + INDENT))
+    };
+    match value {
+        Jsonb::Array(elements) => grow(|| elements.iter().fold(1 + indent, add_line)),
+        Jsonb::Object(members) => grow(|| members.iter().map(|member| &member.1).fold(1 + indent, add_line)),
+        _ => 0,
+    }
+}
+
+/// `indent` is the indentation of the current line, or `None` to write no line breaks.
+fn write_value(value: &Jsonb, indent: Option<usize>, out: &mut String) {
+    match value {
+        Jsonb::Null => out.push_str("null"),
+        Jsonb::Bool(true) => out.push_str("true"),
+        Jsonb::Bool(false) => out.push_str("false"),
+        Jsonb::Number(number) => number.write(out),
+        Jsonb::String(text) => write_quoted(text, out),
+        Jsonb::Array(elements) => {
+            grow(|| write_items(['[', ']'], elements.iter().map(|element| (None, element)), indent, out));
+        }
+        Jsonb::Object(members) => {
+            grow(|| write_items(['{', '}'], members.iter().map(|(key, value)| (Some(&**key), value)), indent, out));
+        }
+    }
+}
+
+fn write_items<'a>(
+    [open, close]: [char; 2],
+    items: impl Iterator<Item = (Option<&'a str>, &'a Jsonb)>,
+    indent: Option<usize>,
+    out: &mut String,
+) {
+    let inner = indent.map(|indent| indent + INDENT);
+    out.push(open);
+    for (position, (key, value)) in items.enumerate() {
+        if position > 0 {
+            out.push_str(if indent.is_some() { "," } else { ", " });
+        }
+        break_line(inner, out);
+        if let Some(key) = key {
+            write_quoted(key, out);
+            out.push_str(": ");
+        }
+        write_value(value, inner, out);
+    }
+    break_line(indent, out);
+    out.push(close);
+}
+
+fn break_line(indent: Option<usize>, out: &mut String) {
+    if let Some(indent) = indent {
+        out.push('\n');
+        out.extend(std::iter::repeat_n(' ', indent));
+    }
+}

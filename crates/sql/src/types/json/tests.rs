@@ -1,0 +1,142 @@
+//! Tests of the JSON types. The expected values come from PostgreSQL 15.
+
+use super::*;
+use crate::types::{Datum, Numeric};
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed};
+
+fn jsonb(text: &str) -> Jsonb {
+    Jsonb::parse(text).expect("valid JSON")
+}
+
+/// Returns the text of a value, or the SQLSTATE of an error.
+fn outcome(result: Result<impl std::fmt::Debug>) -> String {
+    result.map_or_else(|error| error.kind().sqlstate().to_owned(), |value| format!("{value:?}"))
+}
+
+fn key(value: &Jsonb) -> Vec<u8> {
+    let mut key = Vec::new();
+    value.append_key(&mut key);
+    key
+}
+
+#[test]
+fn jsonb_is_normalized() {
+    let cases = [
+        (r#" {"bb": 1e2, "a" :[ -0.0, 1.50 ], "c":{}, "a":[true,null]}"#, r#"{"a": [true, null], "c": {}, "bb": 100}"#),
+        (r#""\u00e9\ud83d\ude04\/\u0001\t""#, r#""é😄/\u0001\t""#),
+        ("01", "22P02"),
+        ("[1,]", "22P02"),
+        (r#"{"a"}"#, "22P02"),
+        (r#""\ud83d""#, "22P02"),
+        (r#""\u0000""#, "22P05"),
+        ("1e1000000", "22003"),
+    ];
+    for (input, expected) in cases {
+        assert_eq!(outcome(Jsonb::parse(input)), expected, "{input}");
+    }
+    assert!(validate(r#""\u0000\ud83d""#).is_ok());
+}
+
+#[test]
+fn jsonpath_is_normalized() {
+    let cases = [
+        (r#"STRICT $.a."b c".size().type"#, r#"strict $."a"."b c".size()."type""#),
+        ("$[1+2 to last, -$x].**{2 to last}.*[*]", r#"$[1 + 2 to last,-$"x"].**{2 to last}.*[*]"#),
+        ("1 * 2 + 4 % -3 <> (1 + .5e1).abs()", "(1 * 2 + 4 % -3 != 1 + 5.abs())"),
+        (
+            "$ ? (!(@ > 1 || exists(@.a)) && (@ starts with $p) is unknown)",
+            r#"$?(!(@ > 1 || exists (@."a")) && (@ starts with $"p") is unknown)"#,
+        ),
+        (r#"$ like_regex "\x41\u{42}" flag "qi" /* comment */"#, r#"($ like_regex "AB" flag "iq")"#),
+        (r#"1..datetime("yyyy")"#, r#"(1).datetime("yyyy")"#),
+        ("1.type()", "42601"),
+        ("($ > 1) + 1", "42601"),
+        ("@", "42601"),
+        ("$ ? (last > 0)", "42601"),
+        (r#"$ like_regex "a" flag "x""#, "0A000"),
+        (" ", "22P02"),
+    ];
+    for (input, expected) in cases {
+        assert_eq!(outcome(JsonPath::parse(input)), expected, "{input}");
+    }
+}
+
+#[test]
+fn empty_array_sorts_first_only_at_the_top_level() {
+    let sorted = ["[]", "null", r#""a""#, "1", "true", "[null]", "[true]", "[[]]", "[{}]", "[1, 2]", "{}"].map(jsonb);
+    assert!(sorted.is_sorted_by(|a, b| a.compare(b).is_lt()));
+}
+
+#[test]
+fn assignment_creates_missing_parents() {
+    let assign = |target: Option<&str>, path: &[Datum]| {
+        outcome(Jsonb::assign(target.map(jsonb).as_ref(), path, Some(&jsonb("7"))))
+    };
+    assert_eq!(assign(None, &[Datum::from("a"), Datum::Int4(1), Datum::from("-1")]), r#"{"a": [null, [7]]}"#);
+    assert_eq!(assign(Some("[1]"), &[Datum::Int4(3), Datum::Int4(1)]), "[1, null, null, [null, 7]]");
+    assert_eq!(assign(Some("[1]"), &[Datum::Int4(-3)]), "22023");
+    assert_eq!(assign(Some("[1]"), &[Datum::Int4(0), Datum::Int4(0)]), "22023");
+    assert_eq!(assign(Some("[1]"), &[Datum::Null]), "22004");
+    assert_eq!(assign(None, &[Datum::Int4(i32::MAX)]), "54000");
+}
+
+#[test]
+fn depth_and_size_are_limited() {
+    assert!(size_of::<Jsonb>() <= 24);
+    let text = "[".repeat(MAX_DEPTH) + "]".repeat(MAX_DEPTH).as_str();
+    let deepest = jsonb(&text);
+    assert_eq!(deepest.to_string(), text);
+    assert_eq!(deepest, jsonb(&text));
+    assert_eq!(outcome(Jsonb::array([deepest])), "54001");
+    assert_eq!(outcome(validate(&format!("[{text}]"))), "54001");
+
+    let doubled = (0..40).try_fold(Jsonb::Null, |value, _| Jsonb::array([value.clone(), value]));
+    assert_eq!(outcome(doubled), "54000");
+
+    for link in ["+1", ".a", "?(exists(@", "-(1", "[$"] {
+        assert_eq!(outcome(JsonPath::parse(&format!("${}", link.repeat(5000)))), "54001", "{link}");
+    }
+}
+
+fn values() -> impl Strategy<Value = Jsonb> {
+    let scalar = prop_oneof![
+        Just(Jsonb::Null),
+        any::<bool>().prop_map(Jsonb::Bool),
+        (-20_i128..20, 0_u16..3).prop_map(|(mantissa, scale)| Jsonb::Number(Numeric::from_scaled(mantissa, scale))),
+        "[a\"\n\u{1}é]{0,2}".prop_map(|text| Jsonb::String(text.into())),
+    ];
+    scalar.prop_recursive(3, 12, 3, |inner| {
+        let member = ("[ab]{0,2}", inner.clone()).prop_map(|(key, value)| -> Member { (key.into(), value) });
+        prop_oneof![
+            prop::collection::vec(inner, 0..3).prop_map(|elements| Jsonb::array(elements).expect("a small array")),
+            prop::collection::vec(member, 0..3).prop_map(|members| Jsonb::object(members).expect("a small object")),
+        ]
+    })
+}
+
+proptest! {
+    #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
+
+    #[test]
+    fn formats_round_trip(value in values()) {
+        let mut bytes = Vec::new();
+        value.encode(&mut bytes);
+        prop_assert_eq!(value.text_size(), bytes.len() - 1);
+        prop_assert_eq!(&Jsonb::decode(&bytes)?, &value);
+        prop_assert_eq!(&Jsonb::parse(&pretty(&value)?)?, &value);
+        let contains_itself = order::contains(&value, &value, &|| Ok(()))?;
+        prop_assert!(contains_itself);
+    }
+
+    #[test]
+    fn keys_have_the_order_of_values(a in values(), b in values()) {
+        prop_assert_eq!(key(&a).cmp(&key(&b)), a.compare(&b));
+    }
+
+    #[test]
+    fn parsers_never_panic(text in r#"([\[\]{}()$@?*/.,:"\\ eux01é+-]|true|d83d){0,12}"#) {
+        prop_assert!(Jsonb::parse(&text).is_err() || validate(&text).is_ok());
+        outcome(JsonPath::parse(&text));
+    }
+}
