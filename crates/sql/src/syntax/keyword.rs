@@ -230,8 +230,8 @@ mod tests {
         let rows: Vec<&str> = include_str!("../../data/keywords.tsv").lines().skip(1).collect();
         assert_eq!(rows.len(), Keyword::ALL.len());
         for row in rows {
-            let word = row.split('\t').next().unwrap();
-            let keyword = Keyword::lookup(&word.to_ascii_uppercase()).unwrap();
+            let word = row.split('\t').next().expect("a first column");
+            let keyword = Keyword::lookup(&word.to_ascii_uppercase()).expect(word);
             let category = match keyword.category() {
                 KeywordCategory::Unreserved => 'U',
                 KeywordCategory::ColumnName => 'C',

@@ -9,6 +9,7 @@ mod keyword;
 mod lexer;
 mod parser;
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a panic fails the test")]
 mod tests;
 pub mod tree;
 
