@@ -1,0 +1,189 @@
+//! The snapshot on which one statement works, and its connection to the binder and the evaluator.
+
+use super::catalog::{Catalog, Definition, TEMPORARY_SCHEMA};
+use super::configuration::Configuration;
+use super::storage::StatementStorage;
+use super::{Session, State, current_time, functions, unsupported};
+use atoll_e2e::rng::Rng;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_sql::algebra::{self, Plan, Table};
+use atoll_sql::bind::{Context, Schema};
+use atoll_sql::catalog::{Function, TypeId};
+use atoll_sql::eval::Execution;
+use atoll_sql::functions::{Call, Environment};
+use atoll_sql::syntax;
+use atoll_sql::syntax::tree::{Dml, Expr, Name, Statement};
+use atoll_sql::types::{Datum, Settings, TimestampTz, Type};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+pub(super) struct Scope<'a> {
+    pub catalog: Catalog,
+    pub configuration: Configuration,
+    pub session_configuration: Configuration,
+    pub session: &'a Session,
+    /// The text of the client's request.
+    pub text: &'a str,
+    settings: Settings,
+    search_path: Vec<Name>,
+    statement_time: TimestampTz,
+    deadline: Option<Instant>,
+}
+
+impl<'a> Scope<'a> {
+    pub fn new(
+        state: State,
+        session: &'a Session,
+        text: &'a str,
+        settings: Settings,
+        statement_time: TimestampTz,
+    ) -> Self {
+        let State { catalog, configuration, session_configuration } = state;
+        let timeout = u64::from(configuration.timeout_millis);
+        let deadline = (timeout > 0).then(|| Instant::now() + Duration::from_millis(timeout));
+        let mut search_path = configuration.schemas(&session.user);
+        if !search_path.iter().any(|schema| schema.as_str() == TEMPORARY_SCHEMA) {
+            search_path.insert(0, TEMPORARY_SCHEMA.into());
+        }
+        Scope {
+            catalog,
+            configuration,
+            session_configuration,
+            session,
+            text,
+            settings,
+            search_path,
+            statement_time,
+            deadline,
+        }
+    }
+
+    pub fn into_state(self) -> State {
+        State {
+            catalog: self.catalog,
+            configuration: self.configuration,
+            session_configuration: self.session_configuration,
+        }
+    }
+
+    /// Returns the binder's context for parts of the client's request.
+    pub fn context(&self) -> Context<'_> {
+        Context { schema: self, settings: &self.settings, text: self.text }
+    }
+
+    /// Binds a statement that was parsed from `text`.
+    pub fn bind(&self, text: &str, statement: &Dml, parameters: &[Option<TypeId>]) -> Result<Plan> {
+        let mut plan = Context { schema: self, settings: &self.settings, text }.statement(statement, parameters)?;
+        // A view is stored as written, so a later table or search path could change what its names refer to.
+        for access in &plan.accesses {
+            if let Some(view) = &access.view
+                && !self.catalog.get(view.oid)?.uses.contains(&access.table.oid)
+            {
+                return Err(unsupported("a view whose tables are hidden by others"));
+            }
+        }
+        if self.configuration.push_down_filters {
+            algebra::push_down_filters(&mut plan.root);
+            algebra::verify(&plan)?;
+        }
+        Ok(plan)
+    }
+
+    /// Binds a statement that the database has generated. Its errors have no position.
+    pub fn bind_generated(&self, sql: &str, parameters: &[Option<TypeId>]) -> Result<Plan> {
+        let statement = syntax::parse(sql).map_err(Error::without_position)?.pop().map(|parsed| parsed.statement);
+        let Some(Statement::Dml(statement)) = statement else {
+            return Err(Error::internal(format!("generated an invalid statement: {sql}")));
+        };
+        self.bind(sql, &statement, parameters).map_err(Error::without_position)
+    }
+
+    /// Runs a plan once for each list of parameters, and returns all result rows.
+    pub fn run(&mut self, plan: &Plan, parameter_lists: &[Vec<Datum>]) -> Result<Vec<Vec<Datum>>> {
+        let storage = StatementStorage::new(&self.catalog, &self.settings);
+        let mut rows = Vec::new();
+        for parameters in parameter_lists {
+            for row in Execution::new(plan, parameters, &storage, &*self)? {
+                self.check_interrupt()?;
+                rows.push(row?);
+            }
+        }
+        let changes = storage.into_changes();
+        for (oid, heap) in changes {
+            let table = Arc::clone(self.catalog.get(oid)?.table()?.0);
+            self.catalog.redefine(oid, Definition::Table(table, Rc::new(heap)));
+        }
+        Ok(rows)
+    }
+
+    /// Evaluates an expression of the client's request, and converts it as for an assignment to `ty`.
+    pub fn evaluate(&mut self, expr: &Expr, ty: &Type) -> Result<Datum> {
+        let plan = self.context().value(expr, ty)?;
+        let value = self.run(&plan, &[Vec::new()])?.into_iter().flatten().next();
+        value.ok_or_else(|| Error::internal("an expression produced no value"))
+    }
+}
+
+impl Schema for Scope<'_> {
+    fn database(&self) -> &str {
+        &self.session.database
+    }
+
+    fn search_path(&self) -> &[Name] {
+        &self.search_path
+    }
+
+    fn has_schema(&self, name: &str) -> bool {
+        self.catalog.schemas.contains(name)
+    }
+
+    fn table(&self, schema: &str, name: &str) -> Option<Arc<Table>> {
+        match &self.catalog.find(schema, name)?.definition {
+            Definition::Table(table, _) | Definition::View(table) => Some(Arc::clone(table)),
+            Definition::Sequence(_) | Definition::Index { .. } => None,
+        }
+    }
+
+    fn has_session_function(&self, function: &Function) -> bool {
+        functions::lookup(function).is_some()
+    }
+}
+
+impl Environment for Scope<'_> {
+    fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    fn statement_time(&self) -> TimestampTz {
+        self.statement_time
+    }
+
+    fn clock_time(&self) -> TimestampTz {
+        current_time()
+    }
+
+    fn random(&self) -> u64 {
+        self.session.random.borrow_mut().bits()
+    }
+
+    fn set_seed(&self, seed: u64) {
+        *self.session.random.borrow_mut() = Rng::new(seed);
+    }
+
+    fn secure_random(&self, bytes: &mut [u8]) {
+        rand::fill(bytes);
+    }
+
+    fn check_interrupt(&self) -> Result<()> {
+        if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            return Err(Error::new(ErrorKind::QueryCanceled, "canceling statement due to statement timeout"));
+        }
+        Ok(())
+    }
+
+    fn call_session_function(&self, function: &Function, call: &Call<'_>) -> Result<Datum> {
+        let code = functions::lookup(function).ok_or_else(|| unsupported(&format!("function {function:?}")))?;
+        code(self, call)
+    }
+}

@@ -1,0 +1,99 @@
+//! The findings of a comparison, and the table of accepted differences.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// The number of differences that a report shows for each subject.
+pub(crate) const MAX_EXAMPLES: usize = 3;
+
+/// A difference from PostgreSQL that is intended.
+#[derive(Debug)]
+pub struct KnownDifference {
+    /// The start of the subject under which the report would list it, such as a signature.
+    pub subject: &'static str,
+    /// Text that the example contains, in its SQL or its results.
+    pub contains: &'static str,
+    /// Why the difference is accepted.
+    pub reason: &'static str,
+}
+
+/// The differences that do not count as failures.
+pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[];
+
+/// The outcome of one case.
+#[derive(PartialEq)]
+pub(crate) enum Verdict {
+    Same,
+    /// One side does not support the case, or PostgreSQL did not finish it in time.
+    Skipped,
+    /// Runnable SQL, followed by both results as comments.
+    Different(String),
+}
+
+impl Verdict {
+    pub fn different(sql: &str, expected: &str, actual: &str) -> Self {
+        let comment = |text: &str| text.replace('\n', "\n--   ");
+        Verdict::Different(format!("{sql}\n-- PostgreSQL: {}\n-- Atoll:      {}", comment(expected), comment(actual)))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Differences {
+    count: usize,
+    examples: Vec<String>,
+}
+
+/// The findings of a comparison. It displays as a SQL script with comments.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The number of cases with the same result.
+    pub same: usize,
+    /// The number of cases that could not be compared.
+    pub skipped: usize,
+    /// The number of cases that match [`KNOWN_DIFFERENCES`].
+    pub known: usize,
+    /// The signatures that have supported types but no implementation. They are not failures.
+    pub missing: Vec<String>,
+    differences: BTreeMap<String, Differences>,
+}
+
+impl Report {
+    /// Returns the number of cases with an unexpected difference.
+    pub fn different(&self) -> usize {
+        self.differences.values().map(|differences| differences.count).sum()
+    }
+
+    pub(crate) fn record(&mut self, subject: &str, verdict: Verdict) {
+        match verdict {
+            Verdict::Same => self.same += 1,
+            Verdict::Skipped => self.skipped += 1,
+            Verdict::Different(example) if is_known(subject, &example) => self.known += 1,
+            Verdict::Different(example) => {
+                let differences = self.differences.entry(subject.to_owned()).or_default();
+                differences.count += 1;
+                if differences.examples.len() < MAX_EXAMPLES {
+                    differences.examples.push(example);
+                }
+            }
+        }
+    }
+}
+
+fn is_known(subject: &str, example: &str) -> bool {
+    KNOWN_DIFFERENCES.iter().any(|known| subject.starts_with(known.subject) && example.contains(known.contains))
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for signature in &self.missing {
+            writeln!(f, "-- missing: {signature}")?;
+        }
+        for (subject, differences) in &self.differences {
+            writeln!(f, "\n-- == {subject}: {} different", differences.count)?;
+            differences.examples.iter().try_for_each(|example| writeln!(f, "{example}"))?;
+        }
+        let Report { same, skipped, known, .. } = self;
+        let (different, missing) = (self.different(), self.missing.len());
+        write!(f, "\n-- {same} same, {different} different, {known} known, {skipped} skipped, {missing} missing")
+    }
+}

@@ -1,0 +1,54 @@
+//! Runs fixed parts of the comparisons against a private PostgreSQL. The binary `atoll-sqltest` runs larger ones.
+
+use atoll_e2e::server::{PostgreSql, Server};
+use atoll_e2e::wire::{Client, Error, Reply};
+use atoll_sqltest::reference::Reference;
+use atoll_sqltest::report::Report;
+use atoll_sqltest::server::TestServer;
+use atoll_sqltest::{matrix, random, syntax};
+
+type TestResult = Result<(), Box<dyn std::error::Error>>;
+
+/// Statements that the comparisons do not generate, for the test database's own code. One statement on each line.
+const SCRIPT: &str = include_str!("script.sql");
+
+fn assert_no_difference(report: &Report) {
+    assert_eq!(report.different(), 0, "{report}");
+    assert!(report.same > 4 * report.skipped, "too many cases were skipped: {report}");
+}
+
+#[test]
+fn built_in_functions_match() -> TestResult {
+    let postgres = PostgreSql::start();
+    let options = matrix::Options { filter: "", limit: 3, seed: 1 };
+    assert_no_difference(&matrix::run(&Reference::create(postgres.address())?, options)?);
+    Ok(())
+}
+
+#[test]
+fn generated_statements_match() -> TestResult {
+    let postgres = PostgreSql::start();
+    assert_no_difference(&random::run(&Reference::create(postgres.address())?, 1..49)?);
+    Ok(())
+}
+
+#[test]
+fn definitions_transactions_and_settings_match() -> TestResult {
+    let (postgres, server) = (PostgreSql::start(), TestServer::start(0)?);
+    let reference = Reference::create(postgres.address())?;
+    let (mut expected, mut actual) = (reference.connect()?, server.connect()?);
+    for sql in SCRIPT.lines().filter(|line| !line.is_empty() && !line.starts_with("--")) {
+        assert_eq!(outcome(&mut actual, sql), outcome(&mut expected, sql), "{sql}");
+    }
+    assert_no_difference(&syntax::run(&reference, &[SCRIPT.to_owned()])?);
+    Ok(())
+}
+
+/// Returns the result or the SQLSTATE, and the transaction status.
+fn outcome(client: &mut Client, sql: &str) -> (Result<Reply, Option<String>>, char) {
+    let result = match sql.split_once(" -- data: ") {
+        Some((copy, data)) => client.copy_in(copy, data.replace(' ', "\n").replace(',', "\t").as_bytes()),
+        None => client.query(sql),
+    };
+    (result.map_err(|error: Error| error.sqlstate().map(str::to_owned)), client.transaction_status())
+}

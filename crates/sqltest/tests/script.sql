@@ -1,0 +1,68 @@
+-- Tables and constraints.
+CREATE TABLE t (id serial PRIMARY KEY, a int UNIQUE CHECK (a > 0), s varchar(3) NOT NULL DEFAULT 'x', g int GENERATED ALWAYS AS (a * 2) STORED);
+CREATE TABLE t (a int);
+CREATE TABLE u (a int, a int);
+CREATE TABLE u (a int CHECK (b > 0));
+CREATE TABLE u (a json PRIMARY KEY);
+INSERT INTO t (a) VALUES (1), (2), (NULL), (NULL) RETURNING *;
+INSERT INTO t (a) VALUES (3), (1);
+INSERT INTO t (a) VALUES (0);
+INSERT INTO t (a, s) VALUES (4, NULL);
+UPDATE t SET s = 'y' WHERE a = 1;
+SELECT *, currval('t_id_seq'), 't'::regclass::text, 'int4'::regtype::text FROM t;
+CREATE UNIQUE INDEX ON t (s);
+ALTER TABLE t ADD COLUMN i bigint GENERATED ALWAYS AS IDENTITY (START 10 INCREMENT 5);
+ALTER TABLE t ADD COLUMN n int NOT NULL;
+ALTER TABLE t ADD UNIQUE (i);
+DROP INDEX t_i_key;
+CREATE TEMP TABLE l (LIKE t INCLUDING DEFAULTS INCLUDING CONSTRAINTS);
+INSERT INTO l (a, i) VALUES (-1, 1);
+DROP TABLE t;
+DROP TABLE l;
+CREATE TABLE c (x) AS SELECT a, s FROM t WHERE a > 0;
+SELECT x INTO d FROM c;
+TABLE t;
+
+-- Views, schemas and sequences.
+CREATE VIEW v (y) AS SELECT x FROM c;
+DROP TABLE c;
+DROP TABLE v;
+SELECT * FROM v ORDER BY y;
+DROP TABLE c, d CASCADE;
+SELECT * FROM v;
+CREATE SCHEMA other;
+SET search_path = other, public;
+CREATE SEQUENCE q MAXVALUE 2;
+SELECT current_schema, nextval('q'), nextval('other.q');
+SELECT nextval('q');
+RESET search_path;
+SELECT 'other.q'::regclass::text, setval('other.q', 1, false);
+DROP SCHEMA other;
+DROP SCHEMA other CASCADE;
+
+-- Transactions and settings.
+BEGIN;
+SET LOCAL TimeZone = 'Europe/Berlin';
+SET extra_float_digits = 0;
+SAVEPOINT p;
+TRUNCATE t RESTART IDENTITY;
+SELECT 1 / 0;
+SELECT 1;
+ROLLBACK TO p;
+SELECT count(*), current_setting('timezone') FROM t;
+COMMIT;
+SHOW TimeZone;
+SHOW extra_float_digits;
+SAVEPOINT p;
+DELETE FROM t; SELECT 1 / 0;
+SELECT count(*) FROM t;
+
+-- Prepared statements and COPY.
+PREPARE p (int) AS SELECT s || $2 FROM t WHERE a = $1;
+EXECUTE p (1, 'z');
+EXECUTE p (1);
+DEALLOCATE p;
+EXECUTE p (1, 'z');
+COPY t (a, s) FROM STDIN; -- data: 7,a\tb \N,\x41\102
+COPY t (a, s) FROM STDIN; -- data: 8
+TABLE t;
