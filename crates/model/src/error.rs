@@ -168,6 +168,70 @@ kinds! {
     SequenceExhausted = "2200H", "sequence_generator_limit_exceeded";
     /// The object is not in the required state, as with `currval` before `nextval`.
     NotInPrerequisiteState = "55000", "object_not_in_prerequisite_state";
+    /// A value is invalid in a way that has no more specific error code.
+    DataException = "22000", "data_exception";
+    /// NULL was passed where a value is required.
+    NullValueNotAllowed = "22004", "null_value_not_allowed";
+    /// A time zone offset is out of range.
+    InvalidZoneOffset = "22009", "invalid_time_zone_displacement_value";
+    /// A SIMILAR pattern has more than two escaped double quotes.
+    InvalidUseOfEscape = "2200C", "invalid_use_of_escape_character";
+    /// An invalid offset in a window frame.
+    InvalidFrameOffset = "22013", "invalid_preceding_or_following_size";
+    /// The argument of ntile() is not positive.
+    InvalidNtile = "22014", "invalid_argument_for_ntile_function";
+    /// A field of an interval is out of range.
+    IntervalOverflow = "22015", "interval_field_overflow";
+    /// The second argument of nth_value() is not positive.
+    InvalidNthValue = "22016", "invalid_argument_for_nth_value_function";
+    /// A bit string has the wrong length.
+    StringLengthMismatch = "22026", "string_data_length_mismatch";
+    /// The seed of TABLESAMPLE is NULL.
+    InvalidSampleSeed = "2202G", "invalid_tablesample_repeat";
+    /// An invalid argument of TABLESAMPLE.
+    InvalidSampleArgument = "2202H", "invalid_tablesample_argument";
+    /// An invalid argument of datetime() in a JSON path.
+    InvalidJsonDatetime = "22031", "invalid_argument_for_sql_json_datetime_function";
+    /// An invalid array subscript in a JSON path.
+    InvalidJsonSubscript = "22033", "invalid_sql_json_subscript";
+    /// A JSON path applies a numeric method to another kind of value.
+    NonNumericJsonItem = "22036", "non_numeric_sql_json_item";
+    /// A JSON path requires exactly one value.
+    SingletonJsonItemRequired = "22038", "singleton_sql_json_item_required";
+    /// A JSON path requires an array.
+    JsonArrayNotFound = "22039", "sql_json_array_not_found";
+    /// A JSON path names a key that the object lacks.
+    JsonMemberNotFound = "2203A", "sql_json_member_not_found";
+    /// A JSON path requires a number.
+    JsonNumberNotFound = "2203B", "sql_json_number_not_found";
+    /// A JSON path requires an object.
+    JsonObjectNotFound = "2203C", "sql_json_object_not_found";
+    /// A character cannot be represented in the target encoding.
+    UntranslatableCharacter = "22P05", "untranslatable_character";
+    /// A malformed name.
+    InvalidName = "42602", "invalid_name";
+    /// A name is longer than 63 bytes.
+    NameTooLong = "42622", "name_too_long";
+    /// The options of a cursor contradict each other.
+    InvalidCursorDefinition = "42P11", "invalid_cursor_definition";
+    /// Two items of FROM or WITH have the same name.
+    DuplicateAlias = "42712", "duplicate_alias";
+    /// Several functions or operators match the argument types equally well.
+    AmbiguousFunction = "42725", "ambiguous_function";
+    /// A parameter is used with conflicting types.
+    AmbiguousParameter = "42P08", "ambiguous_parameter";
+    /// A table reference is ambiguous.
+    AmbiguousAlias = "42P09", "ambiguous_alias";
+    /// The type of a parameter or an empty array cannot be determined.
+    IndeterminateDatatype = "42P18", "indeterminate_datatype";
+    /// A recursive query does not have the required form.
+    InvalidRecursion = "42P19", "invalid_recursion";
+    /// A statement or value is nested too deeply.
+    StatementTooComplex = "54001", "statement_too_complex";
+    /// A result or row value has too many columns.
+    TooManyColumns = "54011", "too_many_columns";
+    /// A function call has too many arguments.
+    TooManyArguments = "54023", "too_many_arguments";
     /// The transaction conflicted with a concurrent one and should be retried.
     SerializationFailure = "40001", "serialization_failure";
     /// The transaction was aborted to resolve a deadlock.

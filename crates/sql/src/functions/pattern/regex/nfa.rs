@@ -22,7 +22,7 @@ pub(super) struct Fragment {
 }
 
 /// The direction in which the text and the edges are traversed.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Direction {
     Forward,
     Backward,

@@ -209,7 +209,7 @@ impl Fields {
             self.date.year = match self.date.year {
                 year @ 0..70 if self.has_short_year && !self.is_bc => year + 2000,
                 year @ 70..100 if self.has_short_year && !self.is_bc => year + 1900,
-                ..=0 => return Err(InputError::FieldRange),
+                year if year <= 0 => return Err(InputError::FieldRange),
                 year if self.is_bc => 1 - year,
                 year => year,
             };

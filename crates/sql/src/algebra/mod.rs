@@ -1,0 +1,101 @@
+//! The typed relational algebra that the binder produces.
+//!
+//! Invariants, which [`verify`] checks:
+//! - Names are resolved. An expression refers to a [`ColumnId`] that its operator's input or an enclosing query
+//!   defines.
+//! - Conversions are explicit. The arguments of a call have the types that its function declares.
+//! - Aggregates, window functions and set-returning functions appear only in their operators, never in expressions.
+//!
+//! An operator preserves the order of its input, unless it sorts, groups or joins.
+
+mod expr;
+mod modify;
+mod pushdown;
+mod relation;
+mod table;
+mod verify;
+mod visit;
+
+pub use crate::stack::Child;
+pub use expr::*;
+pub use modify::*;
+pub use pushdown::push_down_filters;
+pub use relation::*;
+pub use table::*;
+pub use verify::verify;
+
+use crate::syntax::tree::Name;
+use crate::types::Type;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Identifies a column of an intermediate result within one statement.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct ColumnId(pub u32);
+
+impl ColumnId {
+    /// Returns the column's index in [`Plan::column_types`].
+    pub fn index(self) -> usize {
+        self.0 as usize
+    }
+}
+
+/// A bound statement.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The kind of statement.
+    pub command: Command,
+    /// The operator that produces the result. For a change, it has one row for each affected row.
+    pub root: Relation,
+    /// The result columns, in the order of the root's columns. `None` for a change without RETURNING.
+    pub output: Option<Vec<OutputColumn>>,
+    /// The type of each column in the plan.
+    pub column_types: Vec<Type>,
+    /// The type of each parameter.
+    pub parameters: Vec<Type>,
+    /// Each use of a table or view, for privilege checks and dependencies.
+    pub accesses: Vec<TableAccess>,
+}
+
+/// The kind of a statement.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Command {
+    /// A query.
+    Select,
+    /// INSERT
+    Insert,
+    /// UPDATE
+    Update,
+    /// DELETE
+    Delete,
+    /// MERGE
+    Merge,
+}
+
+/// A column of a statement's result.
+#[derive(Clone, Debug)]
+pub struct OutputColumn {
+    /// The name, which need not be unique.
+    pub name: Name,
+    /// The type.
+    pub ty: Type,
+    /// The table and the index of the column, if the result column is a plain reference to one.
+    pub origin: Option<(Arc<Table>, usize)>,
+}
+
+/// What one reference to a table or view does with it. Columns are given by their index in the table.
+#[derive(Clone, Debug)]
+pub struct TableAccess {
+    /// The table or view.
+    pub table: Arc<Table>,
+    /// The view whose definition contains the reference. Its owner's privileges apply.
+    pub view: Option<Arc<Table>>,
+    /// The columns that are read. An empty set still requires the SELECT privilege on some column.
+    pub select: Option<BTreeSet<usize>>,
+    /// The columns that are given values by an insert.
+    pub insert: Option<BTreeSet<usize>>,
+    /// The columns that are updated. A locking clause yields an empty set.
+    pub update: Option<BTreeSet<usize>>,
+    /// True if rows are deleted.
+    pub delete: bool,
+}

@@ -1,0 +1,80 @@
+//! Changes to a table. INSERT, UPDATE, DELETE and MERGE share one operator.
+//!
+//! Invariant: scans read the table as it was at the start of the statement, and a statement changes each row at most
+//! once.
+
+use super::{ColumnId, Expr, Table};
+use crate::syntax::tree::Name;
+use std::sync::Arc;
+
+/// Applies at most one action for each input row. The output has the rows for which the table was changed.
+#[derive(Clone, Debug)]
+pub struct Modify {
+    /// The table.
+    pub table: Arc<Table>,
+    /// The input columns with the row that is updated or deleted.
+    pub old_row: Option<ExistingRow>,
+    /// The output columns with the row as it was stored, or as it was before a delete.
+    pub new_row: Vec<ColumnId>,
+    /// The actions with their conditions. The first one whose condition is true applies.
+    pub actions: Vec<(Option<Expr>, Action)>,
+    /// True if a second change to the same row is an error, as in MERGE. Otherwise it is skipped.
+    pub rejects_second_change: bool,
+    /// The expressions of the generated columns, over `new_row`.
+    pub generated: Vec<(usize, Expr)>,
+    /// The CHECK constraints, over `new_row`.
+    pub checks: Vec<(Name, Expr)>,
+}
+
+/// The columns that hold a stored row.
+#[derive(Clone, Debug)]
+pub struct ExistingRow {
+    /// The column that identifies the row.
+    pub row_id: ColumnId,
+    /// One column for each column of the table.
+    pub columns: Vec<ColumnId>,
+}
+
+/// A change to one row.
+#[derive(Clone, Debug)]
+pub enum Action {
+    /// Inserts a row with one value for each column of the table.
+    Insert(Vec<Expr>, Option<Box<OnConflict>>),
+    /// Updates the old row.
+    Update(Assignments),
+    /// Deletes the old row.
+    Delete,
+    /// Changes nothing.
+    Nothing,
+}
+
+/// The SET clause of an update.
+#[derive(Clone, Debug, Default)]
+pub struct Assignments {
+    /// Values that are computed first, because several assignments use them.
+    pub shared: Vec<(ColumnId, Expr)>,
+    /// The new values by column index. The other columns keep theirs.
+    pub values: Vec<(usize, Expr)>,
+}
+
+/// What an insert does if its row conflicts with a stored one.
+#[derive(Clone, Debug)]
+pub struct OnConflict {
+    /// The unique keys to check, as indexes into [`Table::unique_keys`].
+    pub keys: Vec<usize>,
+    /// The update of the stored row, or `None` to skip the insert.
+    pub update: Option<ConflictUpdate>,
+}
+
+/// ON CONFLICT DO UPDATE
+#[derive(Clone, Debug)]
+pub struct ConflictUpdate {
+    /// The columns that receive the stored row.
+    pub existing: Vec<ColumnId>,
+    /// The columns that receive the row that was to be inserted.
+    pub excluded: Vec<ColumnId>,
+    /// The condition for the update.
+    pub filter: Option<Expr>,
+    /// The update.
+    pub assignments: Assignments,
+}

@@ -1,0 +1,82 @@
+//! Moves conditions towards the scans whose columns they read, so that a join written with commas is no cross product.
+//!
+//! Invariant: the result of the plan does not change. A condition that is volatile or has a subquery stays in place.
+
+use super::{ColumnId, Expr, ExprKind, Join, JoinKind, Relation};
+use crate::stack;
+use std::collections::HashSet;
+use std::mem;
+
+/// Pushes the conditions of filters and joins into the inputs of joins, also in subqueries.
+pub fn push_down_filters(relation: &mut Relation) {
+    push(relation, Vec::new());
+}
+
+/// Applies `conditions` to `relation`, as far down as possible.
+fn push(relation: &mut Relation, mut conditions: Vec<Expr>) {
+    stack::grow(|| {
+        relation.for_each_expr_mut(&mut push_in_subqueries);
+        match relation {
+            Relation::Filter(input, condition) => {
+                let (mut movable, fixed) = split(mem::take(condition));
+                movable.append(&mut conditions);
+                push(input, movable);
+                conditions = fixed;
+                *relation = mem::take(&mut **input);
+            }
+            Relation::Join(join) => conditions = push_into_join(join, mem::take(&mut conditions)),
+            _ => relation.for_each_input_mut(&mut push_down_filters),
+        }
+        if !conditions.is_empty() {
+            *relation = mem::take(relation).filter(Some(Expr::conjunction(conditions)));
+        }
+    });
+}
+
+fn push_in_subqueries(expr: &mut Expr) {
+    if let ExprKind::Subquery(subquery) = &mut expr.kind {
+        push_down_filters(&mut subquery.relation);
+    }
+    stack::grow(|| expr.for_each_operand_mut(&mut push_in_subqueries));
+}
+
+/// Distributes the conditions from above the join and its own. Returns those that must stay above it.
+fn push_into_join(join: &mut Join, mut above: Vec<Expr>) -> Vec<Expr> {
+    let left: HashSet<ColumnId> = join.left.columns().into_iter().collect();
+    let right: HashSet<ColumnId> = join.right.columns().into_iter().collect();
+    let (mut own, mut fixed) = split(mem::take(&mut join.condition));
+    let take_without = |conditions: &mut Vec<Expr>, columns: &HashSet<ColumnId>| -> Vec<Expr> {
+        conditions.extract_if(.., |condition| !condition.reads(|column| columns.contains(&column))).collect()
+    };
+    // A condition above an outer join can move to its preserved side, and its own condition to the other side.
+    let (to_left, to_right) = match join.kind {
+        JoinKind::Inner => {
+            own.append(&mut above);
+            (take_without(&mut own, &right), take_without(&mut own, &left))
+        }
+        JoinKind::Left => (take_without(&mut above, &right), take_without(&mut own, &left)),
+        JoinKind::Right => (take_without(&mut own, &right), take_without(&mut above, &left)),
+        JoinKind::Full => (Vec::new(), Vec::new()),
+    };
+    push(&mut join.left, to_left);
+    push(&mut join.right, to_right);
+    own.append(&mut fixed);
+    join.condition = Expr::conjunction(own);
+    above
+}
+
+/// Splits a condition into the conjuncts that can move and those that cannot.
+fn split(condition: Expr) -> (Vec<Expr>, Vec<Expr>) {
+    let (mut movable, mut fixed) = (Vec::new(), Vec::new());
+    let mut pending = vec![condition];
+    while let Some(mut condition) = pending.pop() {
+        if let ExprKind::And(operands) = &mut condition.kind {
+            pending.extend(operands.drain(..).rev());
+        } else if condition.any(&mut |expr| matches!(expr.kind, ExprKind::Subquery(_))) || condition.is_volatile() {
+            fixed.push(condition);
+        } else if condition.kind != ExprKind::Constant(true.into()) {
+            movable.push(condition);
+        }
+    }
+    (movable, fixed)
+}

@@ -1,0 +1,158 @@
+//! Storing values in columns: assignment casts, subscripts on the target, and the SET clause.
+
+use super::binder::{Binder, error_at};
+use super::clause::{self, Clause};
+use super::target_table::TargetTable;
+use super::{coerce, constructor, expr, indirection, subquery};
+use crate::algebra::{Assignments, Column, ColumnDefault, ColumnId, Expr, ExprKind};
+use crate::catalog::CastContext;
+use crate::syntax::tree::{self, Assignment, ExprKind as Syntax, PathStep, TargetColumn};
+use crate::types::Type;
+use atoll_model::{Error, ErrorKind, Result};
+
+/// The value for a column. `None` stands for DEFAULT.
+pub(super) type Value = Option<Expr>;
+
+/// Binds a list of values in which `*` is expanded and DEFAULT is allowed.
+pub(super) fn values(b: &mut Binder<'_>, list: &[tree::Expr]) -> Result<Vec<Value>> {
+    let mut values = Vec::with_capacity(list.len());
+    for item in list {
+        match constructor::expand_star(b, item)? {
+            Some(columns) => values.extend(columns.into_iter().map(|column| Some(column.expr))),
+            None => values.push(value(b, item)?),
+        }
+    }
+    Ok(values)
+}
+
+fn value(b: &mut Binder<'_>, syntax: &tree::Expr) -> Result<Value> {
+    if syntax.kind == Syntax::Default { Ok(None) } else { expr::bind(b, syntax).map(Some) }
+}
+
+/// Converts a value for storage in a column.
+pub(super) fn to_column(b: &mut Binder<'_>, value: Expr, name: &str, ty: &Type) -> Result<Expr> {
+    let (source, position) = (value.ty.id, value.position);
+    coerce::convert(b, value, ty, CastContext::Assignment)?.ok_or_else(|| {
+        let message = format!("column \"{name}\" is of type {} but expression is of type {source}", ty.id);
+        error_at(position, ErrorKind::DatatypeMismatch, message).hint("You will need to rewrite or cast the expression.")
+    })
+}
+
+/// Converts a value for the part of `column` that `target` selects.
+pub(super) fn to_part(b: &mut Binder<'_>, target: &TargetColumn, column: &Column, value: Expr) -> Result<Expr> {
+    if target.path.is_empty() {
+        return to_column(b, value, &column.name, &column.ty);
+    }
+    let (_, ty) = part(b, target, column)?;
+    to_column(b, value, &column.name, &ty)
+}
+
+fn part(b: &mut Binder<'_>, target: &TargetColumn, column: &Column) -> Result<(crate::algebra::Subscripts, Type)> {
+    let position = target.name.position;
+    match target.path.iter().find(|step| !indirection::is_subscript(step)) {
+        None => indirection::subscripts(b, &column.ty, &target.path, position),
+        Some(PathStep::Field(field)) => {
+            let (name, ty) = (&column.name, column.ty.id);
+            let message = format!("cannot assign to field \"{field}\" of column \"{name}\" because its type {ty} is not a composite type");
+            Err(error_at(position, ErrorKind::DatatypeMismatch, message))
+        }
+        Some(_) => Err(error_at(position, ErrorKind::NotSupported, "row expansion via \"*\" is not supported here")),
+    }
+}
+
+/// Returns the new value of `column` after `value` is assigned to `target`. `base` is its value before.
+pub(super) fn store(b: &mut Binder<'_>, target: &TargetColumn, column: &Column, base: Expr, value: Expr) -> Result<Expr> {
+    if target.path.is_empty() {
+        return to_column(b, value, &column.name, &column.ty);
+    }
+    let (subscripts, ty) = part(b, target, column)?;
+    let value = to_column(b, value, &column.name, &ty)?;
+    Ok(Expr::new(ExprKind::Assign(Box::new(base), subscripts, Box::new(value)), column.ty.clone(), target.name.position))
+}
+
+/// Checks that DEFAULT is assigned to a whole column.
+pub(super) fn check_default(target: &TargetColumn) -> Result<()> {
+    if target.path.is_empty() {
+        return Ok(());
+    }
+    Err(error_at(target.name.position, ErrorKind::NotSupported, "cannot set an array element to DEFAULT"))
+}
+
+/// Binds a SET clause. `old_row` has the columns of the row before the update.
+pub(super) fn assignments(b: &mut Binder<'_>, table: &TargetTable, list: &[Assignment], old_row: &[ColumnId]) -> Result<Assignments> {
+    let mut set = SetClause { table, old_row, bound: Assignments::default(), whole: Vec::new() };
+    clause::within(b, Clause::Update, |b| {
+        b.nested(list.len(), |b| {
+            list.iter().try_for_each(|assignment| match assignment {
+                Assignment::Single(target, syntax) => {
+                    let value = value(b, syntax)?;
+                    set.assign(b, target, value)
+                }
+                Assignment::Multiple(targets, source) => {
+                    let values = set.row_values(b, source)?;
+                    if values.len() != targets.len() {
+                        let message = "number of columns does not match number of values";
+                        return Err(error_at(source.position, ErrorKind::Syntax, message));
+                    }
+                    targets.iter().zip(values).try_for_each(|(target, value)| set.assign(b, target, value))
+                }
+            })
+        })
+    })?;
+    let updated = set.bound.values.iter().map(|(index, _)| *index);
+    b.accesses[table.access].update.get_or_insert_default().extend(updated);
+    // Volatile functions are called in the order of the table's columns, as in PostgreSQL.
+    set.bound.values.sort_by_key(|(index, _)| *index);
+    Ok(set.bound)
+}
+
+struct SetClause<'a> {
+    table: &'a TargetTable,
+    old_row: &'a [ColumnId],
+    bound: Assignments,
+    /// The columns that have been assigned as a whole.
+    whole: Vec<usize>,
+}
+
+impl SetClause<'_> {
+    /// Binds the source of `SET (a, b) = source`.
+    fn row_values(&mut self, b: &mut Binder<'_>, source: &tree::Expr) -> Result<Vec<Value>> {
+        match &source.kind {
+            Syntax::Row { fields, .. } => values(b, fields),
+            Syntax::Subquery(query) => {
+                let row = subquery::row(b, query, source.position)?;
+                let column = b.new_column(row.ty.clone());
+                self.bound.shared.push((column, row));
+                let fields = indirection::all_fields(b, &b.columns.reference(column, source.position))?;
+                Ok(fields.into_iter().map(|field| Some(field.expr)).collect())
+            }
+            _ => {
+                let message = "source for a multiple-column UPDATE item must be a sub-SELECT or ROW() expression";
+                Err(error_at(source.position, ErrorKind::NotSupported, message))
+            }
+        }
+    }
+
+    fn assign(&mut self, b: &mut Binder<'_>, target: &TargetColumn, value: Value) -> Result<()> {
+        let index = self.table.column_index(&target.name)?;
+        let column = &self.table.table.columns[index];
+        let earlier = self.bound.values.extract_if(.., |(other, _)| *other == index).next();
+        if earlier.is_some() && (target.path.is_empty() || self.whole.contains(&index)) {
+            return Err(Error::new(ErrorKind::Syntax, format!("multiple assignments to same column \"{}\"", column.name)));
+        }
+        let value = match (value, &column.default) {
+            (None, _) => check_default(target).and_then(|()| self.table.default_value(b, index))?,
+            (Some(_), Some(ColumnDefault::Generated(_) | ColumnDefault::Identity { always: true, .. })) => {
+                let message = format!("column \"{}\" can only be updated to DEFAULT", column.name);
+                return Err(Error::new(ErrorKind::GeneratedAlways, message));
+            }
+            (Some(value), _) => {
+                let base = earlier.map_or_else(|| b.columns.reference(self.old_row[index], target.name.position), |(_, base)| base);
+                store(b, target, column, base, value)?
+            }
+        };
+        self.whole.extend(target.path.is_empty().then_some(index));
+        self.bound.values.push((index, value));
+        Ok(())
+    }
+}

@@ -1,0 +1,232 @@
+//! The state of binding one statement. The other modules are functions over this state.
+//!
+//! Invariant: while a statement is bound, the position of an error is a byte offset. [`super::Context`] converts it.
+
+use super::Schema;
+use super::scope::{QueryScope, Scopes};
+use crate::algebra::{ColumnId, CommonTableId, Expr, ExprKind, Table, TableAccess};
+use crate::catalog::TypeId;
+use crate::stack;
+use crate::syntax::MAX_DEPTH;
+use crate::syntax::tree::{Name, Position};
+use crate::types::{Settings, Type};
+use atoll_model::{Error, ErrorKind, Result};
+use std::sync::Arc;
+
+/// The maximum number of expressions and columns in a statement, after views and shorthands are expanded.
+const MAX_NODES: usize = 4_000_000;
+/// The number of parameters that the wire protocol can carry.
+const MAX_PARAMETERS: usize = u16::MAX as usize;
+
+/// Creates an error at a position in the statement.
+pub(super) fn error_at(position: Position, kind: ErrorKind, message: impl Into<String>) -> Error {
+    Error::new(kind, message.into()).position(position.0)
+}
+
+/// Gives an error a position, unless it has one.
+pub(super) fn located(position: Position) -> impl Fn(Error) -> Error {
+    move |error| if error.position_in_statement().is_some() { error } else { error.position(position.0) }
+}
+
+pub(super) struct Binder<'a> {
+    pub schema: &'a dyn Schema,
+    pub settings: &'a Settings,
+    pub scopes: Scopes,
+    pub columns: Columns,
+    pub parameters: Parameters,
+    pub accesses: Vec<TableAccess>,
+    /// The innermost view whose definition is being bound.
+    pub view: Option<Arc<Table>>,
+    common_tables: u32,
+    nodes: usize,
+    depth: usize,
+}
+
+impl<'a> Binder<'a> {
+    pub fn new(schema: &'a dyn Schema, settings: &'a Settings, parameters: &[Option<TypeId>]) -> Self {
+        Binder {
+            schema,
+            settings,
+            scopes: Scopes::default(),
+            columns: Columns::default(),
+            parameters: Parameters(parameters.iter().map(|ty| ty.unwrap_or(TypeId::UNKNOWN)).collect()),
+            accesses: Vec::new(),
+            view: None,
+            common_tables: 0,
+            nodes: 0,
+            depth: 0,
+        }
+    }
+
+    /// Runs `bind` for a node that adds `depth` levels to the plan.
+    pub fn nested<T>(&mut self, depth: usize, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        self.charge(1)?;
+        if self.depth + depth > 2 * MAX_DEPTH {
+            return Err(Error::new(ErrorKind::StatementTooComplex, "statement is nested too deeply"));
+        }
+        self.depth += depth;
+        let result = stack::grow(|| bind(self));
+        self.depth -= depth;
+        result
+    }
+
+    fn charge(&mut self, nodes: usize) -> Result<()> {
+        self.nodes += nodes;
+        if self.nodes + self.columns.0.len() > MAX_NODES {
+            let detail = format!("A statement can have {MAX_NODES} expressions, including those of its views.");
+            return Err(Error::new(ErrorKind::StatementTooComplex, "statement is too large").detail(detail));
+        }
+        Ok(())
+    }
+
+    /// Clones an expression, and counts the clone towards the size of the statement.
+    pub fn duplicate(&mut self, expr: &Expr) -> Result<Expr> {
+        self.charge(size(expr))?;
+        Ok(expr.clone())
+    }
+
+    /// Runs `bind` in the scope of a new query.
+    pub fn in_query<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        self.scopes.push(QueryScope::default());
+        let result = self.nested(1, bind);
+        self.scopes.pop();
+        result
+    }
+
+    /// Runs `bind` for a stored definition, which sees no enclosing query and is not part of the statement's text.
+    pub fn in_definition<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let result = self.in_query(|b| {
+            b.scopes.current().isolated = true;
+            bind(b)
+        });
+        result.map_err(Error::without_position)
+    }
+
+    /// Creates a column of the current query.
+    pub fn new_column(&mut self, ty: impl Into<Type>) -> ColumnId {
+        self.columns.add(ty.into(), self.scopes.level(), Role::Input)
+    }
+
+    pub fn new_common_table(&mut self) -> CommonTableId {
+        self.common_tables += 1;
+        CommonTableId(self.common_tables)
+    }
+
+    /// Records a reference to a table, and returns its index in `accesses`.
+    pub fn new_access(&mut self, table: &Arc<Table>) -> usize {
+        let (table, view) = (Arc::clone(table), self.view.clone());
+        self.accesses.push(TableAccess { table, view, select: None, insert: None, update: None, delete: false });
+        self.accesses.len() - 1
+    }
+
+    /// Returns a reference to a column that the statement names, which requires the privilege to read it.
+    pub fn read(&mut self, column: ColumnId, position: Position) -> Expr {
+        let info = self.columns.info(column);
+        if let (Some(access), Some((_, index))) = (info.access, &info.origin) {
+            self.accesses[access].select.get_or_insert_default().insert(*index);
+        }
+        self.columns.reference(column, position)
+    }
+}
+
+/// Returns the number of nodes in an expression, including its subqueries.
+pub(super) fn size(expr: &Expr) -> usize {
+    let mut nodes = 0;
+    expr.walk(&mut |expr| {
+        nodes += 1;
+        if let ExprKind::Subquery(subquery) = &expr.kind {
+            subquery.relation.walk_exprs(&mut |expr| nodes += size(expr));
+        }
+    });
+    nodes
+}
+
+/// What defines a column.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// An item of FROM, or a computed column.
+    Input,
+    /// An aggregate, GROUPING or a grouping key.
+    Aggregate,
+    Window,
+    /// A set-returning function outside FROM.
+    Set,
+}
+
+pub(super) struct ColumnInfo {
+    pub ty: Type,
+    /// The nesting level of the query that the column belongs to.
+    pub level: usize,
+    pub role: Role,
+    /// The names of the FROM item and the column, for errors.
+    pub label: Option<(Name, Name)>,
+    /// The table column whose values this column has.
+    pub origin: Option<(Arc<Table>, usize)>,
+    /// The entry of [`Binder::accesses`] that records reads of this column.
+    pub access: Option<usize>,
+}
+
+/// The columns of a statement.
+#[derive(Default)]
+pub(super) struct Columns(Vec<ColumnInfo>);
+
+impl Columns {
+    pub fn add(&mut self, ty: Type, level: usize, role: Role) -> ColumnId {
+        self.0.push(ColumnInfo { ty, level, role, label: None, origin: None, access: None });
+        ColumnId(self.0.len() as u32 - 1)
+    }
+
+    pub fn info(&self, column: ColumnId) -> &ColumnInfo {
+        &self.0[column.index()]
+    }
+
+    pub fn info_mut(&mut self, column: ColumnId) -> &mut ColumnInfo {
+        &mut self.0[column.index()]
+    }
+
+    pub fn reference(&self, column: ColumnId, position: Position) -> Expr {
+        Expr::new(ExprKind::Column(column), self.info(column).ty.clone(), position)
+    }
+
+    /// Returns true if `expr` reads a column with the given role at the given level.
+    pub fn is_read_by(&self, expr: &Expr, level: usize, role: Role) -> bool {
+        expr.reads(|column| self.info(column).level == level && self.info(column).role == role)
+    }
+
+    pub fn into_types(self) -> Vec<Type> {
+        self.0.into_iter().map(|info| info.ty).collect()
+    }
+}
+
+/// The types of the parameters. A type is `unknown` until a use of the parameter determines it.
+pub(super) struct Parameters(Vec<TypeId>);
+
+impl Parameters {
+    /// Returns a reference to `$number`.
+    pub fn reference(&mut self, number: u32, position: Position) -> Result<Expr> {
+        let count = number as usize;
+        if !(1..=MAX_PARAMETERS).contains(&count) {
+            return Err(error_at(position, ErrorKind::UndefinedParameter, format!("there is no parameter ${number}")));
+        }
+        self.0.resize(self.0.len().max(count), TypeId::UNKNOWN);
+        Ok(Expr::new(ExprKind::Parameter(count - 1), self.0[count - 1], position))
+    }
+
+    /// Gives the parameter with the given index its type.
+    pub fn infer(&mut self, index: usize, ty: TypeId) -> Result<()> {
+        let known = std::mem::replace(&mut self.0[index], ty);
+        if known != TypeId::UNKNOWN && known != ty {
+            let message = format!("inconsistent types deduced for parameter ${}", index + 1);
+            return Err(Error::new(ErrorKind::AmbiguousParameter, message).detail(format!("{known} versus {ty}")));
+        }
+        Ok(())
+    }
+
+    pub fn finish(self) -> Result<Vec<Type>> {
+        if let Some(index) = self.0.iter().position(|ty| *ty == TypeId::UNKNOWN) {
+            let message = format!("could not determine data type of parameter ${}", index + 1);
+            return Err(Error::new(ErrorKind::IndeterminateDatatype, message));
+        }
+        Ok(self.0.into_iter().map(Type::from).collect())
+    }
+}

@@ -1,0 +1,280 @@
+//! Function calls: finds the overload, and arranges the arguments as the function receives them.
+
+use super::binder::{Binder, error_at};
+use super::coerce::{self, Path};
+use super::overload::{self, Failure};
+use super::{aggregate, constructor, expr, indirection, set_calls, type_name, window};
+use crate::algebra::{Expr, ExprKind, FunctionCall};
+use crate::catalog::{self, CastContext, CastMethod, Category, Function, FunctionKind, TypeId};
+use crate::functions;
+use crate::syntax::tree::{self, Name, Position, QualifiedName};
+use crate::types::{Datum, Field, RowType, Type};
+use atoll_model::{Error, ErrorKind, Result};
+use std::sync::Arc;
+
+const MAX_ARGUMENTS: usize = 100;
+
+/// Returns the built-in function with the given signature.
+pub(super) fn built_in(name: &str, arguments: &[TypeId]) -> Result<&'static Function> {
+    let function = catalog::functions_named(name).iter().find(|function| function.arguments == arguments);
+    function.copied().ok_or_else(|| Error::internal(format!("the catalog has no function {name}{arguments:?}")))
+}
+
+/// Rejects a function that neither this crate nor the session implements.
+pub(super) fn check_implemented(b: &Binder<'_>, function: &Function, position: Position) -> Result<()> {
+    // The evaluator implements window functions and hypothetical-set aggregates itself.
+    if matches!(function.kind, FunctionKind::Window | FunctionKind::Hypothetical)
+        || functions::lookup(function).is_some()
+        || b.schema.has_session_function(function)
+    {
+        return Ok(());
+    }
+    let arguments: Vec<String> = function.arguments.iter().map(TypeId::to_string).collect();
+    let message = format!("function {}({}) is not supported", function.name, arguments.join(", "));
+    Err(error_at(position, ErrorKind::NotSupported, message))
+}
+
+/// Returns a call without any clause, for syntax that implies one. Its arguments are passed separately.
+pub(super) fn plain(name: &str, position: Position) -> tree::FunctionCall {
+    tree::FunctionCall {
+        name: QualifiedName { qualifiers: Vec::new(), name: name.into(), position },
+        arguments: Vec::new(),
+        star: false,
+        distinct: false,
+        variadic: false,
+        order_by: Vec::new(),
+        within_group: false,
+        filter: None,
+        over: None,
+    }
+}
+
+/// Binds a call of any kind of function.
+pub(super) fn bind(b: &mut Binder<'_>, syntax: &tree::FunctionCall) -> Result<Expr> {
+    let ordered = if syntax.within_group { syntax.order_by.as_slice() } else { &[] };
+    let written = syntax.arguments.iter().map(|argument| &argument.value).chain(ordered.iter().map(|key| &key.expr));
+    let arguments = written.map(|argument| expr::bind(b, argument)).collect::<Result<_>>()?;
+    apply(b, syntax, arguments)
+}
+
+/// Binds a call whose arguments, followed by the keys of WITHIN GROUP, are already bound.
+pub(super) fn apply(b: &mut Binder<'_>, syntax: &tree::FunctionCall, mut arguments: Vec<Expr>) -> Result<Expr> {
+    let position = syntax.name.position;
+    check_arguments(syntax, arguments.len())?;
+    let actual: Vec<Type> = arguments.iter().map(|argument| argument.ty.clone()).collect();
+    let is_built_in = type_name::is_built_in(b.schema, &syntax.name)?;
+    let mut candidates = if is_built_in { candidates(syntax, arguments.len()) } else { Vec::new() };
+    let is_exact = |candidate: &Candidate| candidate.declared.iter().eq(actual.iter().map(|ty| &ty.id));
+    let chosen = match candidates.iter().position(is_exact) {
+        Some(exact) => Ok(candidates.swap_remove(exact)),
+        None => match cast_target(syntax, &arguments).filter(|_| is_built_in) {
+            Some(target) => return coerce::explicitly(b, arguments.remove(0), &target.into(), position),
+            None => overload::choose(candidates, |candidate| &candidate.declared, &actual),
+        },
+    };
+    let candidate = match chosen {
+        Ok(candidate) => candidate,
+        Err(failure) => return as_field(syntax, arguments).ok_or_else(|| unresolved(syntax, &actual, failure)),
+    };
+    let function = candidate.function;
+    check_clauses(syntax, function)?;
+    check_implemented(b, function, position)?;
+    let result = overload::convert_arguments(b, &mut arguments, &candidate.declared, function.result, position)?;
+    let result = output_row(function).unwrap_or(result);
+    let call = arrange(b, &candidate, arguments, syntax)?;
+    match function.kind {
+        _ if syntax.over.is_some() => window::bind_call(b, syntax, call, result),
+        FunctionKind::Plain if function.returns_set => set_calls::bind(b, Expr::new(ExprKind::Call(call), result, position)),
+        FunctionKind::Plain => Ok(Expr::new(ExprKind::Call(call), result, position)),
+        _ => aggregate::bind_call(b, syntax, call, result),
+    }
+}
+
+fn check_arguments(syntax: &tree::FunctionCall, count: usize) -> Result<()> {
+    if count > MAX_ARGUMENTS {
+        let message = format!("cannot pass more than {MAX_ARGUMENTS} arguments to a function");
+        return Err(error_at(syntax.name.position, ErrorKind::TooManyArguments, message));
+    }
+    for (index, argument) in syntax.arguments.iter().enumerate() {
+        let mut earlier = syntax.arguments[..index].iter().filter_map(|earlier| earlier.name.as_ref());
+        let message = match &argument.name {
+            Some(name) if earlier.any(|other| other == name) => format!("argument name \"{name}\" used more than once"),
+            None if earlier.next().is_some() => "positional argument cannot follow named argument".into(),
+            _ => continue,
+        };
+        return Err(error_at(argument.value.position, ErrorKind::Syntax, message));
+    }
+    Ok(())
+}
+
+/// An overload that accepts the number and the names of the arguments.
+struct Candidate {
+    function: &'static Function,
+    /// For each argument, the index of its parameter.
+    parameters: Vec<usize>,
+    /// For each argument, the declared type.
+    declared: Vec<TypeId>,
+    /// True if the last arguments are the elements of a variadic parameter.
+    spread: bool,
+}
+
+fn candidates(syntax: &tree::FunctionCall, count: usize) -> Vec<Candidate> {
+    let overloads = catalog::functions_named(&syntax.name.name).iter();
+    let (spread, mut all): (Vec<_>, Vec<_>) =
+        overloads.filter_map(|function| candidate(function, syntax, count)).partition(|candidate| candidate.spread);
+    // An overload without a variadic parameter hides a variadic one with the same types.
+    for candidate in spread {
+        if all.iter().all(|other| other.declared != candidate.declared) {
+            all.push(candidate);
+        }
+    }
+    all
+}
+
+fn candidate(function: &'static Function, syntax: &tree::FunctionCall, count: usize) -> Option<Candidate> {
+    let total = function.arguments.len();
+    let name_of = |index: usize| syntax.arguments.get(index).and_then(|argument| argument.name.as_ref());
+    if let Some(element) = function.variadic.filter(|_| !syntax.variadic && count >= total) {
+        let parameters = (0..count).map(|index| index.min(total - 1)).collect();
+        let mut declared = function.arguments[..total - 1].to_vec();
+        declared.resize(count, element);
+        let is_positional = (0..count).all(|index| name_of(index).is_none());
+        return is_positional.then_some(Candidate { function, parameters, declared, spread: true });
+    }
+    if count > total {
+        return None;
+    }
+    let mut parameters = Vec::with_capacity(count);
+    for index in 0..count {
+        let parameter = match name_of(index) {
+            Some(name) => function.argument_names.iter().position(|parameter| name == parameter)?,
+            None => index,
+        };
+        if parameters.contains(&parameter) {
+            return None;
+        }
+        parameters.push(parameter);
+    }
+    let declared = parameters.iter().map(|parameter| function.arguments[*parameter]).collect();
+    let is_complete = (0..total - function.defaults.len()).all(|required| parameters.contains(&required));
+    is_complete.then_some(Candidate { function, parameters, declared, spread: false })
+}
+
+/// Puts converted arguments in the order of the parameters, adds defaults, and collects variadic arguments.
+fn arrange(
+    b: &Binder<'_>,
+    candidate: &Candidate,
+    mut arguments: Vec<Expr>,
+    syntax: &tree::FunctionCall,
+) -> Result<FunctionCall> {
+    let function = candidate.function;
+    let total = function.arguments.len();
+    let takes_any = function.variadic == Some(TypeId::ANY);
+    if candidate.spread && !takes_any {
+        let elements = arguments.split_off(total - 1);
+        let element_type = elements[0].ty.id.into();
+        arguments.push(constructor::array_of(elements, coerce::array_type(&element_type, syntax.name.position)?));
+    } else if !candidate.spread && !candidate.parameters.iter().copied().eq(0..total) {
+        let mut argument = |parameter: usize| match candidate.parameters.iter().position(|given| *given == parameter) {
+            Some(index) => Ok(std::mem::take(&mut arguments[index])),
+            None => {
+                let ty = Type::from(function.arguments[parameter]);
+                let text = function.defaults[parameter + function.defaults.len() - total];
+                Ok(Expr::constant(Datum::parse(text, &ty, b.settings)?, ty))
+            }
+        };
+        arguments = (0..total).map(&mut argument).collect::<Result<_>>()?;
+    }
+    let variadic = takes_any && syntax.variadic;
+    if let Some(last) = arguments.last().filter(|last| variadic && last.ty.id.element().is_none()) {
+        return Err(error_at(last.position, ErrorKind::DatatypeMismatch, "VARIADIC argument must be an array"));
+    }
+    Ok(FunctionCall { variadic, ..FunctionCall::new(function, arguments) })
+}
+
+/// Returns the result type of a function with several output parameters.
+fn output_row(function: &Function) -> Option<Type> {
+    let fields = function.outputs.iter().map(|(name, ty)| Field { name: Name::new_static(name), ty: (*ty).into() });
+    (function.outputs.len() > 1).then(|| Type::record(Arc::new(RowType { fields: fields.collect() })))
+}
+
+/// Returns the first clause of a call that only an aggregate can have.
+fn aggregate_clause(syntax: &tree::FunctionCall) -> Option<String> {
+    let clauses = [
+        (syntax.distinct, "DISTINCT"),
+        (syntax.within_group, "WITHIN GROUP"),
+        (!syntax.order_by.is_empty(), "ORDER BY"),
+        (syntax.filter.is_some(), "FILTER"),
+    ];
+    let star = syntax.star.then(|| format!("{}(*)", syntax.name.name));
+    star.or_else(|| clauses.iter().find(|(present, _)| *present).map(|(_, clause)| clause.to_string()))
+}
+
+fn is_simple(syntax: &tree::FunctionCall) -> bool {
+    aggregate_clause(syntax).is_none() && syntax.over.is_none() && syntax.arguments.iter().all(|a| a.name.is_none())
+}
+
+/// Returns the type of a cast that is written as a call, such as `text(1)`.
+fn cast_target(syntax: &tree::FunctionCall, arguments: &[Expr]) -> Option<TypeId> {
+    let [argument] = arguments else { return None };
+    let (source, target) = (argument.ty.id, catalog::type_named(&syntax.name.name)?);
+    let is_cast = source == target
+        || (source == TypeId::UNKNOWN && matches!(argument.kind, ExprKind::Constant(_)))
+        || match coerce::path(source, target, CastContext::Explicit) {
+            Some(Path::Cast(CastMethod::Relabel)) => true,
+            Some(Path::Cast(CastMethod::ViaText)) => source != TypeId::RECORD || target.info().category != Category::STRING,
+            _ => false,
+        };
+    (is_cast && is_simple(syntax)).then_some(target)
+}
+
+/// Binds a field selection that is written as a call, such as `name(t)`.
+fn as_field(syntax: &tree::FunctionCall, arguments: Vec<Expr>) -> Option<Expr> {
+    let [record] = <[Expr; 1]>::try_from(arguments).ok()?;
+    let index = indirection::field_index(&record, &syntax.name.name)?;
+    (is_simple(syntax) && syntax.name.qualifiers.is_empty()).then(|| indirection::field(record, index))
+}
+
+/// Checks that the clauses of a call suit the kind of its function.
+fn check_clauses(syntax: &tree::FunctionCall, function: &Function) -> Result<()> {
+    let name = function.name;
+    let ordered = matches!(function.kind, FunctionKind::OrderedSet { .. } | FunctionKind::Hypothetical);
+    let message = match (function.kind, aggregate_clause(syntax)) {
+        (FunctionKind::Plain, Some(clause)) => format!("{clause} specified, but {name} is not an aggregate function"),
+        (FunctionKind::Plain, _) if syntax.over.is_some() => {
+            format!("OVER specified, but {name} is not a window function nor an aggregate function")
+        }
+        (FunctionKind::Window, _) if syntax.over.is_none() => format!("window function {name} requires an OVER clause"),
+        (FunctionKind::Window, _) if syntax.within_group => format!("window function {name} cannot have WITHIN GROUP"),
+        (FunctionKind::Aggregate, _) if syntax.within_group => {
+            format!("{name} is not an ordered-set aggregate, so it cannot have WITHIN GROUP")
+        }
+        (FunctionKind::Aggregate, _) if function.arguments.is_empty() && !syntax.star => {
+            format!("{name}(*) must be used to call a parameterless aggregate function")
+        }
+        _ if ordered && !syntax.within_group => format!("WITHIN GROUP is required for ordered-set aggregate {name}"),
+        _ if ordered && syntax.over.is_some() => {
+            let message = format!("OVER is not supported for ordered-set aggregate {name}");
+            return Err(error_at(syntax.name.position, ErrorKind::NotSupported, message));
+        }
+        _ => return Ok(()),
+    };
+    Err(error_at(syntax.name.position, ErrorKind::WrongObjectType, message))
+}
+
+pub(super) fn unresolved(syntax: &tree::FunctionCall, actual: &[Type], failure: Failure) -> Error {
+    let describe = |(index, ty): (usize, &Type)| match syntax.arguments.get(index).and_then(|a| a.name.as_ref()) {
+        Some(name) => format!("{name} => {}", ty.id),
+        None => ty.id.to_string(),
+    };
+    let arguments: Vec<String> = actual.iter().enumerate().map(describe).collect();
+    let (kind, problem, hint) = match failure {
+        Failure::NoMatch => {
+            (ErrorKind::UndefinedFunction, "does not exist", "No function matches the given name and argument types.")
+        }
+        Failure::Ambiguous => (ErrorKind::AmbiguousFunction, "is not unique", "Could not choose a best candidate function."),
+    };
+    let name = type_name::dotted(&syntax.name.qualifiers, &syntax.name.name);
+    error_at(syntax.name.position, kind, format!("function {name}({}) {problem}", arguments.join(", ")))
+        .hint(format!("{hint} You might need to add explicit type casts."))
+}

@@ -1,0 +1,132 @@
+//! Subscripts and field selections.
+
+use super::binder::{Binder, error_at};
+use super::query::Target;
+use super::{call, coerce, expr};
+use crate::algebra::{Expr, ExprKind, Subscripts};
+use crate::catalog::{CastContext, TypeId};
+use crate::syntax::tree::{self, PathStep, Position};
+use crate::types::{Field, MAX_DIMENSIONS, Type};
+use atoll_model::{Error, ErrorKind, Result};
+
+pub(super) fn is_subscript(step: &PathStep) -> bool {
+    matches!(step, PathStep::Index(_) | PathStep::Slice(..))
+}
+
+/// Binds `base` followed by `path`. Adjacent subscripts form one operation.
+pub(super) fn bind(b: &mut Binder<'_>, base: &tree::Expr, path: &[PathStep], position: Position) -> Result<Expr> {
+    let base = expr::bind(b, base)?;
+    b.nested(path.len(), |b| {
+        path.chunk_by(|first, second| is_subscript(first) && is_subscript(second)).try_fold(base, |base, steps| match steps {
+            [PathStep::Field(name)] => select_field(b, base, name, position),
+            [PathStep::Star] => Err(error_at(position, ErrorKind::NotSupported, "row expansion via \"*\" is not supported here")),
+            _ => {
+                let (subscripts, ty) = subscripts(b, &base.ty, steps, position)?;
+                Ok(Expr::new(ExprKind::Subscript(Box::new(base), subscripts), ty, position))
+            }
+        })
+    })
+}
+
+fn fields(record: &Expr) -> Option<&[Field]> {
+    record.ty.row.as_ref().filter(|_| record.ty.id == TypeId::RECORD).map(|row| row.fields.as_slice())
+}
+
+pub(super) fn field_index(record: &Expr, name: &str) -> Option<usize> {
+    fields(record)?.iter().position(|field| field.name == name)
+}
+
+/// Selects the field of `record` at an index that its type has.
+pub(super) fn field(mut record: Expr, index: usize) -> Expr {
+    let ty = fields(&record).map_or(TypeId::UNKNOWN.into(), |fields| fields[index].ty.clone());
+    let position = record.position;
+    match &mut record.kind {
+        ExprKind::Row(values) => values.swap_remove(index),
+        // A row value stores an untyped literal as text.
+        _ if ty.id == TypeId::UNKNOWN => Expr::new(ExprKind::Field(Box::new(record), index), TypeId::TEXT, position),
+        _ => Expr::new(ExprKind::Field(Box::new(record), index), ty, position),
+    }
+}
+
+fn select_field(b: &mut Binder<'_>, record: Expr, name: &str, position: Position) -> Result<Expr> {
+    if let Some(index) = field_index(&record, name) {
+        return Ok(field(record, index));
+    }
+    let ty = record.ty.id;
+    as_function(b, record, name)?.ok_or_else(|| {
+        if ty == TypeId::RECORD {
+            let message = format!("could not identify column \"{name}\" in record data type");
+            return error_at(position, ErrorKind::UndefinedColumn, message);
+        }
+        let message = format!("column notation .{name} applied to type {ty}, which is not a composite type");
+        error_at(position, ErrorKind::WrongObjectType, message)
+    })
+}
+
+/// Binds `value.name` as the call `name(value)`, if there is such a function.
+pub(super) fn as_function(b: &mut Binder<'_>, value: Expr, name: &str) -> Result<Option<Expr>> {
+    match call::apply(b, &call::plain(name, value.position), vec![value]) {
+        Err(error) if matches!(error.kind(), ErrorKind::UndefinedFunction | ErrorKind::AmbiguousFunction) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Expands `(record).*`.
+pub(super) fn all_fields(b: &mut Binder<'_>, record: &Expr) -> Result<Vec<Target>> {
+    let fields = fields(record).ok_or_else(|| match record.ty.id {
+        TypeId::RECORD => Error::new(ErrorKind::WrongObjectType, "record type has not been registered"),
+        other => Error::new(ErrorKind::WrongObjectType, format!("type {other} is not composite")),
+    })?;
+    let target = |(index, named): (usize, &Field)| Ok(Target { name: named.name.clone(), expr: field(b.duplicate(record)?, index) });
+    fields.iter().enumerate().map(target).collect()
+}
+
+/// Binds the subscripts of a value of type `base`, and returns them with the type of the selected part.
+pub(super) fn subscripts(b: &mut Binder<'_>, base: &Type, steps: &[PathStep], position: Position) -> Result<(Subscripts, Type)> {
+    if base.id == TypeId::JSONB {
+        let path = steps.iter().map(|step| jsonb_step(b, step, position)).collect::<Result<_>>()?;
+        return Ok((Subscripts::Element(path), base.clone()));
+    }
+    let element = coerce::element_type(base).ok_or_else(|| {
+        let message = format!("cannot subscript type {} because it does not support subscripting", base.id);
+        error_at(position, ErrorKind::DatatypeMismatch, message)
+    })?;
+    if steps.len() > MAX_DIMENSIONS {
+        let message = format!("number of array dimensions ({}) exceeds the maximum allowed ({MAX_DIMENSIONS})", steps.len());
+        return Err(Error::new(ErrorKind::ProgramLimit, message));
+    }
+    let mut bounds = Vec::with_capacity(steps.len());
+    for step in steps {
+        let mut bound = |index: Option<&tree::Expr>| index.map(|index| array_index(b, index)).transpose();
+        bounds.push(match step {
+            PathStep::Slice(lower, upper) => (bound(lower.as_ref())?, bound(upper.as_ref())?),
+            // Among slices, a single index means the range from 1 to it.
+            PathStep::Index(index) => (Some(Expr::constant(1, TypeId::INT4)), bound(Some(index))?),
+            PathStep::Field(_) | PathStep::Star => return Err(Error::internal("a field is used as a subscript")),
+        });
+    }
+    Ok(if steps.iter().any(|step| matches!(step, PathStep::Slice(..))) {
+        (Subscripts::Slice(bounds), base.clone())
+    } else {
+        (Subscripts::Element(bounds.into_iter().filter_map(|(_, index)| index).collect()), element)
+    })
+}
+
+fn array_index(b: &mut Binder<'_>, index: &tree::Expr) -> Result<Expr> {
+    let bound = expr::bind(b, index)?;
+    coerce::convert(b, bound, &TypeId::INT4.into(), CastContext::Assignment)?
+        .ok_or_else(|| error_at(index.position, ErrorKind::DatatypeMismatch, "array subscript must have type integer"))
+}
+
+fn jsonb_step(b: &mut Binder<'_>, step: &PathStep, position: Position) -> Result<Expr> {
+    let PathStep::Index(index) = step else {
+        return Err(error_at(position, ErrorKind::DatatypeMismatch, "jsonb subscript does not support slices"));
+    };
+    let step = expr::bind(b, index)?;
+    let target = [TypeId::TEXT, TypeId::INT4].into_iter().find(|target| coerce::is_implicit(step.ty.id, *target));
+    let target = target.ok_or_else(|| {
+        error_at(index.position, ErrorKind::DatatypeMismatch, format!("subscript type {} is not supported", step.ty.id))
+            .hint("jsonb subscript must be coercible to either integer or text.")
+    })?;
+    coerce::implicitly(b, step, target, "subscript")
+}

@@ -1,0 +1,193 @@
+//! INSERT: the column list, the source of the rows, and ON CONFLICT.
+
+use super::assign::{self, Value};
+use super::binder::{Binder, error_at};
+use super::clause::{self, Clause};
+use super::query::{self, Output};
+use super::scope::Item;
+use super::target_table::TargetTable;
+use super::{from, set_calls};
+use crate::algebra::{Action, ColumnDefault, ConflictUpdate, Expr, OnConflict, Relation};
+use crate::catalog::TypeId;
+use crate::syntax::tree::{self, ConflictAction, ConflictTarget, Identifier, Overriding, Position, QueryBody, TargetColumn};
+use crate::types::Datum;
+use atoll_model::{Error, ErrorKind, Result};
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+pub(super) fn bind(b: &mut Binder<'_>, insert: &tree::Insert) -> Result<Output> {
+    let table = TargetTable::open(b, &insert.target)?;
+    let list = ColumnList::new(&table, &insert.columns, insert.overriding)?;
+    let (input, row) = match &insert.source {
+        None => (Relation::Unit, list.complete_row(b, Vec::new(), true)?),
+        Some(source) => match plain_values(source) {
+            Some([row]) => single_row(b, &list, row)?,
+            Some(rows) => several_rows(b, &list, rows)?,
+            None => from_query(b, &list, source)?,
+        },
+    };
+    let on_conflict = insert.on_conflict.as_ref().map(|clause| bind_on_conflict(b, &table, clause)).transpose()?;
+    let modify = table.modify(b, vec![(None, Action::Insert(row, on_conflict.map(Box::new)))])?;
+    b.scopes.current().items.clear();
+    table.returning(b, input, modify, &insert.returning)
+}
+
+/// Returns the rows of a VALUES list without other clauses, in which DEFAULT is allowed.
+fn plain_values(query: &tree::Query) -> Option<&[Vec<tree::Expr>]> {
+    let is_plain = query.with.is_none() && query.order_by.is_empty() && query.limit.is_none() && query.offset.is_none();
+    match &query.body {
+        QueryBody::Values(rows) if is_plain && query.locking.is_empty() => Some(rows),
+        _ => None,
+    }
+}
+
+fn single_row(b: &mut Binder<'_>, list: &ColumnList<'_>, row: &[tree::Expr]) -> Result<(Relation, Vec<Expr>)> {
+    let values = clause::within(b, Clause::SingleRow, |b| assign::values(b, row))?;
+    let row = list.complete_row(b, values, false)?;
+    Ok((set_calls::join(Relation::Unit, set_calls::needed_by(b, row.iter(), None)?), row))
+}
+
+fn several_rows(b: &mut Binder<'_>, list: &ColumnList<'_>, rows: &[Vec<tree::Expr>]) -> Result<(Relation, Vec<Expr>)> {
+    let rows = clause::within(b, Clause::Values, |b| query::value_rows(rows, |row| assign::values(b, row)))?;
+    let rows = rows.into_iter().map(|row| list.complete_row(b, row, false)).collect::<Result<_>>()?;
+    let columns = from::new_row(b, &list.table.table);
+    let row = columns.iter().map(|column| b.columns.reference(*column, Position::default())).collect();
+    Ok((Relation::Values { columns, rows }, row))
+}
+
+fn from_query(b: &mut Binder<'_>, list: &ColumnList<'_>, source: &tree::Query) -> Result<(Relation, Vec<Expr>)> {
+    let mut output = query::bind(b, source, None)?;
+    // An untyped literal takes the type of its column.
+    for (target, (written, index)) in output.targets.iter_mut().zip(&list.columns) {
+        if target.expr.ty.id == TypeId::UNKNOWN {
+            target.expr = assign::to_part(b, written, &list.table.table.columns[*index], std::mem::take(&mut target.expr))?;
+        }
+    }
+    let positions: Vec<Position> = output.targets.iter().map(|target| target.expr.position).collect();
+    let projection = output.project(b)?;
+    let values = projection.columns.iter().zip(positions).map(|((_, column), position)| Some(b.columns.reference(*column, position)));
+    Ok((projection.relation, list.complete_row(b, values.collect(), false)?))
+}
+
+/// The columns that an INSERT gives values for.
+pub(super) struct ColumnList<'a> {
+    table: &'a TargetTable,
+    /// Each column as written, with its index in the table.
+    columns: Vec<(Cow<'a, TargetColumn>, usize)>,
+    /// True if the statement names the columns. Otherwise, it may have values for only the first ones.
+    explicit: bool,
+    overriding: Option<Overriding>,
+}
+
+impl<'a> ColumnList<'a> {
+    pub fn new(table: &'a TargetTable, written: &'a [TargetColumn], overriding: Option<Overriding>) -> Result<Self> {
+        super::constructor::check_width(written.len(), "target lists")?;
+        let mut columns: Vec<(Cow<'a, TargetColumn>, usize)> = Vec::new();
+        for target in written {
+            let index = table.column_index(&target.name)?;
+            if columns.iter().any(|(other, same)| *same == index && (other.path.is_empty() || target.path.is_empty())) {
+                let message = format!("column \"{}\" specified more than once", target.name.name);
+                return Err(error_at(target.name.position, ErrorKind::DuplicateColumn, message));
+            }
+            columns.push((Cow::Borrowed(target), index));
+        }
+        if written.is_empty() {
+            columns.extend(table.table.columns.iter().zip(0..).map(|(column, index)| {
+                let name = Identifier { name: column.name.clone(), position: Position::default() };
+                (Cow::Owned(TargetColumn { name, path: Vec::new() }), index)
+            }));
+        }
+        Ok(ColumnList { table, columns, explicit: !written.is_empty(), overriding })
+    }
+
+    /// Returns one expression for each column of the table. `all_defaults` is true for DEFAULT VALUES.
+    pub fn complete_row(&self, b: &mut Binder<'_>, values: Vec<Value>, all_defaults: bool) -> Result<Vec<Expr>> {
+        if let Some(extra) = values.get(self.columns.len()) {
+            let position = extra.as_ref().map(|value| value.position).unwrap_or_default();
+            return Err(error_at(position, ErrorKind::Syntax, "INSERT has more expressions than target columns"));
+        }
+        if let Some((missing, _)) = self.columns.get(values.len()).filter(|_| self.explicit && !all_defaults) {
+            return Err(error_at(missing.name.position, ErrorKind::Syntax, "INSERT has more target columns than expressions"));
+        }
+        let given = self.columns[..values.len()].iter().map(|(_, index)| *index);
+        b.accesses[self.table.access].insert.get_or_insert_default().extend(given);
+        let mut row: Vec<Value> = vec![None; self.table.table.columns.len()];
+        for ((target, index), value) in self.columns.iter().zip(values) {
+            let column = &self.table.table.columns[*index];
+            let Some(value) = value else {
+                assign::check_default(target)?;
+                continue;
+            };
+            let base = row[*index].take().unwrap_or_else(|| Expr::constant(Datum::Null, column.ty.clone()));
+            let value = assign::store(b, target, column, base, value)?;
+            row[*index] = match (&column.default, self.overriding) {
+                (Some(ColumnDefault::Identity { .. }), Some(Overriding::UserValue)) => None,
+                (Some(ColumnDefault::Identity { always: true, .. }), None) | (Some(ColumnDefault::Generated(_)), _) => {
+                    let message = format!("cannot insert a non-DEFAULT value into column \"{}\"", column.name);
+                    return Err(Error::new(ErrorKind::GeneratedAlways, message));
+                }
+                _ => Some(value),
+            };
+        }
+        row.into_iter().enumerate().map(|(index, value)| value.map_or_else(|| self.table.default_value(b, index), Ok)).collect()
+    }
+}
+
+fn bind_on_conflict(b: &mut Binder<'_>, table: &TargetTable, clause: &tree::OnConflict) -> Result<OnConflict> {
+    let existing = from::new_row(b, &table.table);
+    let item = table.item(b, &existing)?;
+    b.scopes.current().items = vec![item];
+    let keys = match (&clause.target, &clause.action) {
+        (Some(target), _) => conflict_keys(b, table, target, clause.position)?,
+        (None, ConflictAction::Nothing) => (0..table.table.unique_keys.len()).collect(),
+        (None, ConflictAction::Update { .. }) => {
+            let message = "ON CONFLICT DO UPDATE requires inference specification or constraint name";
+            return Err(error_at(clause.position, ErrorKind::Syntax, message).hint("For example, ON CONFLICT (column_name)."));
+        }
+    };
+    let ConflictAction::Update { assignments, filter } = &clause.action else {
+        return Ok(OnConflict { keys, update: None });
+    };
+    let excluded = from::new_row(b, &table.table);
+    // An unqualified column is that of the stored row. PostgreSQL reports it as ambiguous, but released programs use it.
+    let item = Item { name: Some("excluded".into()), table: None, unqualified: false, ..from::table_item(b, &table.table, Some(table.access), &excluded) };
+    let item = from::declare(b, item, None)?;
+    b.scopes.current().items.push(item);
+    let assignments = assign::assignments(b, table, assignments, &existing)?;
+    let filter = clause::condition(b, Clause::Where, filter.as_ref())?;
+    Ok(OnConflict { keys, update: Some(ConflictUpdate { existing, excluded, filter, assignments }) })
+}
+
+/// Returns the unique keys that the target of ON CONFLICT matches.
+fn conflict_keys(b: &mut Binder<'_>, table: &TargetTable, target: &ConflictTarget, position: Position) -> Result<Vec<usize>> {
+    let keys = table.table.unique_keys.iter().enumerate();
+    let (elements, filter) = match target {
+        ConflictTarget::Index { elements, filter } => (elements, filter),
+        ConflictTarget::Constraint(name) => {
+            let (index, key) = keys.into_iter().find(|(_, key)| key.name == *name).ok_or_else(|| {
+                let message = format!("constraint \"{name}\" for table \"{}\" does not exist", table.table.name);
+                Error::new(ErrorKind::UndefinedObject, message)
+            })?;
+            b.accesses[table.access].select.get_or_insert_default().extend(&key.columns);
+            return Ok(vec![index]);
+        }
+    };
+    let mut columns = BTreeSet::new();
+    for element in elements {
+        if element.descending.is_some() || element.nulls_first.is_some() {
+            let message = "ASC/DESC and NULLS FIRST/LAST are not allowed in ON CONFLICT clause";
+            return Err(error_at(position, ErrorKind::InvalidColumnReference, message));
+        }
+        let column = clause::bind_in(b, Clause::Check, &element.expr)?.as_column();
+        columns.insert(column.and_then(|column| b.columns.info(column).origin.as_ref()).map(|(_, index)| *index));
+    }
+    // An index without a predicate satisfies every predicate.
+    clause::condition(b, Clause::Check, filter.as_ref())?;
+    let matching = keys.filter(|(_, key)| key.columns.iter().copied().map(Some).collect::<BTreeSet<_>>() == columns);
+    let matching: Vec<usize> = matching.map(|(index, _)| index).collect();
+    if matching.is_empty() {
+        let message = "there is no unique or exclusion constraint matching the ON CONFLICT specification";
+        return Err(Error::new(ErrorKind::InvalidColumnReference, message));
+    }
+    Ok(matching)
+}

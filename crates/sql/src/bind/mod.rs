@@ -1,0 +1,156 @@
+//! The binder, which translates a syntax tree into typed algebra.
+//!
+//! Invariants:
+//! - Names, overloads, conversions and parameter types are resolved by PostgreSQL's rules.
+//! - A statement that binds can be evaluated: functions and types without an implementation are rejected here.
+//! - The work for a statement is bounded, also where views or shorthands multiply its size.
+
+mod aggregate;
+mod assign;
+mod binder;
+mod call;
+mod clause;
+mod coerce;
+mod column_name;
+mod comparison;
+mod constructor;
+mod dml;
+mod expr;
+mod from;
+mod from_functions;
+mod grouping;
+mod indirection;
+mod insert;
+mod join;
+mod locking;
+mod operator;
+mod ordering;
+mod overload;
+mod polymorphic;
+mod query;
+mod recursion;
+mod reference;
+mod scope;
+mod search_cycle;
+mod select;
+mod set_calls;
+mod subquery;
+mod target_table;
+mod type_name;
+mod window;
+mod with;
+
+use crate::algebra::{self, Command, OutputColumn, Plan, Relation, Table};
+use crate::catalog::{Function, TypeId};
+use crate::syntax::tree::{self, Name, Position};
+use crate::types::{Settings, Type};
+use atoll_model::{Error, Result};
+use binder::Binder;
+use clause::Clause;
+use query::Output;
+use std::sync::Arc;
+
+/// The objects that a statement can name.
+pub trait Schema {
+    /// Returns the name of the current database.
+    fn database(&self) -> &str;
+    /// Returns the schemas in which unqualified table names are looked up, in order.
+    fn search_path(&self) -> &[Name];
+    /// Returns true if the schema exists.
+    fn has_schema(&self, name: &str) -> bool;
+    /// Returns a table or view.
+    fn table(&self, schema: &str, name: &str) -> Option<Arc<Table>>;
+    /// Returns true if [`Environment::call_session_function`](crate::functions::Environment::call_session_function)
+    /// implements the function.
+    fn has_session_function(&self, function: &Function) -> bool;
+}
+
+/// What a statement is bound against.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    /// The tables and views.
+    pub schema: &'a dyn Schema,
+    /// The settings with which literals are read.
+    pub settings: &'a Settings,
+    /// The text that the syntax tree was parsed from, for the positions of errors.
+    pub text: &'a str,
+}
+
+impl Context<'_> {
+    /// Binds a query or a change. `parameters` has the types that the client declared, and the others are inferred.
+    ///
+    /// # Errors
+    /// The error that PostgreSQL's analyzer reports, or 0A000.
+    pub fn statement(self, statement: &tree::Dml, parameters: &[Option<TypeId>]) -> Result<Plan> {
+        let command = match statement {
+            tree::Dml::Query(_) => Command::Select,
+            tree::Dml::Insert(_) => Command::Insert,
+            tree::Dml::Update(_) => Command::Update,
+            tree::Dml::Delete(_) => Command::Delete,
+            tree::Dml::Merge(_) => Command::Merge,
+        };
+        self.plan(command, parameters, |b| dml::statement(b, statement))
+    }
+
+    /// Binds an expression without column references as a query with one row. The value is converted as for an
+    /// assignment to `ty`. This serves the arguments of EXECUTE and the defaults of new columns.
+    ///
+    /// # Errors
+    /// As for [`Context::statement`].
+    pub fn value(self, expr: &tree::Expr, ty: &Type) -> Result<Plan> {
+        self.plan(Command::Select, &[], |b| {
+            let value = b.in_query(|b| clause::bind_in(b, Clause::Default, expr))?;
+            let value = assign::to_column(b, value, "value", ty)?;
+            Ok(Output::new(Relation::Unit, vec![query::Target { name: "value".into(), expr: value }]))
+        })
+    }
+
+    /// Resolves the name of a type.
+    ///
+    /// # Errors
+    /// 42704 if the type does not exist, 0A000 if it is not supported, and the errors of an invalid modifier.
+    pub fn type_name(self, name: &tree::TypeName) -> Result<Type> {
+        type_name::resolve(self.schema, name).map_err(|error| self.locate(error))
+    }
+
+    /// Resolves the name of a table or view.
+    ///
+    /// # Errors
+    /// 42P01 if it does not exist.
+    pub fn table(self, name: &tree::QualifiedName) -> Result<Arc<Table>> {
+        type_name::table(self.schema, name).map_err(|error| self.locate(error))
+    }
+
+    fn plan(
+        self,
+        command: Command,
+        parameters: &[Option<TypeId>],
+        bind: impl FnOnce(&mut Binder<'_>) -> Result<Output>,
+    ) -> Result<Plan> {
+        let mut b = Binder::new(self.schema, self.settings, parameters);
+        let result = bind(&mut b).and_then(|output| output.project(&mut b)).map_err(|error| self.locate(error))?;
+        let output = result.columns.iter().map(|(name, column)| OutputColumn {
+            name: name.clone(),
+            ty: b.columns.info(*column).ty.clone(),
+            origin: b.columns.info(*column).origin.clone(),
+        });
+        let plan = Plan {
+            command,
+            output: (command == Command::Select || !result.columns.is_empty()).then(|| output.collect()),
+            root: result.relation,
+            parameters: b.parameters.finish()?,
+            column_types: b.columns.into_types(),
+            accesses: b.accesses,
+        };
+        algebra::verify(&plan)?;
+        Ok(plan)
+    }
+
+    /// Converts the byte offset of an error to a character position.
+    fn locate(self, error: Error) -> Error {
+        match error.position_in_statement() {
+            Some(offset) => error.position(Position(offset).in_characters(self.text)),
+            None => error,
+        }
+    }
+}

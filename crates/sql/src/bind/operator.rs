@@ -1,0 +1,94 @@
+//! Resolves operators to the functions that implement them.
+
+use super::binder::{Binder, error_at};
+use super::overload::{self, Failure};
+use super::{call, coerce, type_name};
+use crate::algebra::{Expr, ExprKind, FunctionCall};
+use crate::catalog::{self, Operator, TypeId};
+use crate::syntax::tree::{Name, Position, QualifiedName};
+use crate::types::Type;
+use atoll_model::{ErrorKind, Result};
+
+/// Returns the name of an operator that a construct implies.
+pub(super) fn named(symbol: &'static str, position: Position) -> QualifiedName {
+    QualifiedName { qualifiers: Vec::new(), name: Name::new_static(symbol), position }
+}
+
+/// Finds the operator for one or two operand types.
+pub(super) fn resolve(b: &Binder<'_>, name: &QualifiedName, operands: &[Type]) -> Result<&'static Operator> {
+    let overloads = if type_name::is_built_in(b.schema, name)? { catalog::operators_named(&name.name) } else { &[] };
+    let overloads = overloads.iter().copied().filter(|operator| operator.operands.len() == operands.len());
+    // An untyped operand is first assumed to have the type of the other.
+    let known = operands.iter().map(|ty| ty.id).find(|id| *id != TypeId::UNKNOWN).unwrap_or(TypeId::UNKNOWN);
+    let assumed = operands.iter().map(|ty| if ty.id == TypeId::UNKNOWN { known } else { ty.id });
+    let chosen = match overloads.clone().find(|operator| operator.operands.iter().copied().eq(assumed.clone())) {
+        Some(exact) => Ok(exact),
+        None => overload::choose(overloads.collect(), |operator| &operator.operands, operands),
+    };
+    let operator = chosen.map_err(|failure| {
+        let mut words: Vec<String> = operands.iter().map(|ty| ty.id.to_string()).collect();
+        words.insert(operands.len() - 1, type_name::dotted(&name.qualifiers, &name.name));
+        let (kind, problem, hint) = match failure {
+            Failure::NoMatch => {
+                (ErrorKind::UndefinedFunction, "does not exist", "No operator matches the given name and argument types.")
+            }
+            Failure::Ambiguous => {
+                (ErrorKind::AmbiguousFunction, "is not unique", "Could not choose a best candidate operator.")
+            }
+        };
+        error_at(name.position, kind, format!("operator {problem}: {}", words.join(" ")))
+            .hint(format!("{hint} You might need to add explicit type casts."))
+    })?;
+    call::check_implemented(b, operator.function, name.position)?;
+    Ok(operator)
+}
+
+fn bind_call(b: &mut Binder<'_>, name: &QualifiedName, mut operands: Vec<Expr>) -> Result<(FunctionCall, Type)> {
+    let types: Vec<Type> = operands.iter().map(|operand| operand.ty.clone()).collect();
+    let function = resolve(b, name, &types)?.function;
+    let result = overload::convert_arguments(b, &mut operands, &function.arguments, function.result, name.position)?;
+    Ok((FunctionCall::new(function, operands), result))
+}
+
+/// Applies an operator to one or two operands.
+pub(super) fn apply(b: &mut Binder<'_>, name: &QualifiedName, operands: Vec<Expr>) -> Result<Expr> {
+    let (call, result) = bind_call(b, name, operands)?;
+    Ok(Expr::new(ExprKind::Call(call), result, name.position))
+}
+
+/// Binds a binary operator that `construct` requires to return `boolean`.
+pub(super) fn predicate(
+    b: &mut Binder<'_>,
+    name: &QualifiedName,
+    operands: [Expr; 2],
+    construct: &str,
+) -> Result<FunctionCall> {
+    let (call, result) = bind_call(b, name, operands.into())?;
+    if result.id != TypeId::BOOL {
+        let message = format!("{construct} requires {} operator to yield boolean", name.name);
+        return Err(error_at(name.position, ErrorKind::DatatypeMismatch, message));
+    }
+    Ok(call)
+}
+
+/// Binds `left operator ANY (array)` or `ALL (array)`.
+pub(super) fn over_array(b: &mut Binder<'_>, name: &QualifiedName, left: Expr, array: Expr, all: bool) -> Result<Expr> {
+    let position = name.position;
+    let invalid =
+        |requirement| error_at(position, ErrorKind::WrongObjectType, format!("op ANY/ALL (array) requires {requirement}"));
+    let element = match array.ty.id {
+        TypeId::UNKNOWN => TypeId::UNKNOWN.into(),
+        _ => coerce::element_type(&array.ty).ok_or_else(|| invalid("array on right side"))?,
+    };
+    let types = [left.ty.clone(), element];
+    let function = resolve(b, name, &types)?.function;
+    let (parameters, result) = overload::actual_types(&types, &function.arguments, function.result, position)?;
+    if result.id != TypeId::BOOL {
+        return Err(invalid("operator to yield boolean"));
+    }
+    let left = coerce::implicitly(b, left, parameters[0].id, "ANY")?;
+    let array = coerce::implicitly(b, array, coerce::array_type(&parameters[1], position)?.id, "ANY")?;
+    let mut call = FunctionCall::new(function, vec![left, array]);
+    call.argument_types[1] = parameters[1].id;
+    Ok(Expr::new(if all { ExprKind::All(call) } else { ExprKind::Any(call) }, TypeId::BOOL, position))
+}

@@ -1,0 +1,81 @@
+//! References to columns and to whole rows.
+
+use super::binder::{Binder, error_at};
+use super::query::Target;
+use super::scope::{Item, Visibility};
+use super::{constructor, indirection, type_name};
+use crate::algebra::{ColumnId, Expr, ExprKind, Test};
+use crate::syntax::tree::{Name, Position};
+use crate::types::Datum;
+use atoll_model::{Error, ErrorKind, Result};
+
+/// Binds `a`, `t.a`, `schema.t.a` or `database.schema.t.a`.
+pub(super) fn column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Result<Expr> {
+    let (name, qualifiers) = names.split_last().ok_or_else(|| Error::internal("a column reference is empty"))?;
+    let missing = |name: String| error_at(position, ErrorKind::UndefinedColumn, format!("column {name} does not exist"));
+    let Some(table) = qualifiers.last() else {
+        if let Some(column) = b.scopes.column(name, position)? {
+            return Ok(b.read(column, position));
+        }
+        let item = b.scopes.item(None, name, position)?.cloned();
+        return row_of_item(b, &item.ok_or_else(|| missing(format!("\"{name}\"")))?, position);
+    };
+    if let Some(column) = item(b, qualifiers, position)?.column(name, position)? {
+        return Ok(b.read(column, position));
+    }
+    let row = whole_row(b, qualifiers, position)?;
+    indirection::as_function(b, row, name)?.ok_or_else(|| missing(format!("{table}.{name}")))
+}
+
+/// Finds the item that `qualifiers` name.
+fn item<'b>(b: &'b Binder<'_>, qualifiers: &[Name], position: Position) -> Result<&'b Item> {
+    let (name, qualifiers) =
+        qualifiers.split_last().ok_or_else(|| error_at(position, ErrorKind::Syntax, "\"*\" is not allowed here"))?;
+    let schema = type_name::schema_of(b.schema, qualifiers, name, position)?;
+    b.scopes.item(schema, name, position)?.ok_or_else(|| b.scopes.missing_item(name, position))
+}
+
+/// Binds `t.*` where it stands for one row value.
+pub(super) fn whole_row(b: &mut Binder<'_>, qualifiers: &[Name], position: Position) -> Result<Expr> {
+    let item = item(b, qualifiers, position)?.clone();
+    row_of_item(b, &item, position)
+}
+
+fn row_of_item(b: &mut Binder<'_>, item: &Item, position: Position) -> Result<Expr> {
+    let mut fields = targets(b, item.star_columns(), position);
+    if item.scalar {
+        return Ok(fields.remove(0).expr);
+    }
+    let row = constructor::named_row(fields, position)?;
+    Ok(match item.presence {
+        Some(presence) => unless_null(b.columns.reference(presence, position), row),
+        None => row,
+    })
+}
+
+/// Returns an expression that is NULL if `guard` is, and otherwise `value`.
+pub(super) fn unless_null(guard: Expr, value: Expr) -> Expr {
+    let (ty, position) = (value.ty.clone(), value.position);
+    let branch = (guard.test(Test::Null), Expr::constant(Datum::Null, ty.clone()));
+    Expr::new(ExprKind::Case(vec![branch], Box::new(value)), ty, position)
+}
+
+/// Expands `*` or `t.*` into columns.
+pub(super) fn star(b: &mut Binder<'_>, qualifiers: &[Name], position: Position) -> Result<Vec<Target>> {
+    let columns = if qualifiers.is_empty() {
+        let items = &b.scopes.current().items;
+        let mut visible = items.iter().filter(|item| item.unqualified && item.visibility == Visibility::Everywhere).peekable();
+        if visible.peek().is_none() {
+            return Err(error_at(position, ErrorKind::Syntax, "SELECT * with no tables specified is not valid"));
+        }
+        visible.flat_map(Item::star_columns).cloned().collect()
+    } else {
+        item(b, qualifiers, position)?.star_columns().to_vec()
+    };
+    Ok(targets(b, &columns, position))
+}
+
+/// Returns references to the given columns.
+pub(super) fn targets(b: &mut Binder<'_>, columns: &[(Name, ColumnId)], position: Position) -> Vec<Target> {
+    columns.iter().map(|(name, column)| Target { name: name.clone(), expr: b.read(*column, position) }).collect()
+}

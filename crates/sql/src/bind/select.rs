@@ -1,0 +1,82 @@
+//! SELECT: binds the clauses in PostgreSQL's order, and stacks their operators in the order of evaluation.
+
+use super::binder::{Binder, error_at};
+use super::clause::{self, Clause};
+use super::grouping::{self, GroupBy, Grouping};
+use super::ordering::Ordering;
+use super::query::{Output, Target};
+use super::{constructor, from, set_calls, window};
+use crate::algebra::{Expr, Relation};
+use crate::syntax::tree;
+use atoll_model::{ErrorKind, Result};
+use std::mem;
+
+pub(super) fn bind(b: &mut Binder<'_>, query: &tree::Query, select: &tree::Select) -> Result<Output> {
+    if let Some(into) = &select.into {
+        return Err(error_at(into.table.position, ErrorKind::Syntax, "SELECT ... INTO is not allowed here"));
+    }
+    b.scopes.current().matches_expressions = !select.group_by.is_empty() || select.distinct.is_some();
+    let (relation, locks) = from::list(b, None, &select.from)?;
+    window::declare(b, &select.windows)?;
+    let mut targets = clause::within(b, Clause::SelectList, |b| constructor::target_list(b, &select.targets))?;
+    let visible = targets.len();
+    let filter = clause::condition(b, Clause::Where, select.filter.as_ref())?;
+    let having = clause::condition(b, Clause::Having, select.having.as_ref())?;
+    let ordering = Ordering::bind(b, query, select.distinct.as_deref(), &mut targets, visible)?;
+    let group_by = grouping::bind(b, select, &mut targets, visible)?;
+    check_locks(b, select)?;
+    let relation = compute(b, relation.filter(filter), group_by, having, &mut targets)?;
+    Ok(ordering.apply(b, relation, targets, locks))
+}
+
+/// Checks that each result row of a query with a locking clause corresponds to table rows.
+fn check_locks(b: &mut Binder<'_>, select: &tree::Select) -> Result<()> {
+    let scope = b.scopes.current();
+    let obstacles = [
+        (select.distinct.is_some(), "DISTINCT clause"),
+        (!select.group_by.is_empty(), "GROUP BY clause"),
+        (select.having.is_some(), "HAVING clause"),
+        (!scope.aggregates.is_empty(), "aggregate functions"),
+        (!scope.windows.is_empty(), "window functions"),
+        (scope.set_calls.uses() > 0, "set-returning functions in the target list"),
+    ];
+    obstacles.iter().filter(|(present, _)| *present).try_for_each(|(_, obstacle)| scope.locks.reject(obstacle))?;
+    scope.locks.check_names()
+}
+
+/// Adds the operators that compute the aggregates, window functions and set-returning functions of the targets.
+fn compute(
+    b: &mut Binder<'_>,
+    mut relation: Relation,
+    group_by: GroupBy,
+    mut having: Option<Expr>,
+    targets: &mut [Target],
+) -> Result<Relation> {
+    let mut grouping = None;
+    if !group_by.is_empty() || having.is_some() || !b.scopes.current().aggregates.is_empty() {
+        let keys = group_by.keys().map(|index| &targets[index].expr);
+        relation = set_calls::join(relation, set_calls::needed_by(b, keys, None)?);
+        b.scopes.current().set_calls.forget_evaluations();
+        grouping = Some(Grouping::new(b, group_by, targets)?);
+    }
+    let mut windows = mem::take(&mut b.scopes.current().windows).into_operators();
+    let mut window_exprs = Vec::new();
+    for window in &mut windows {
+        window.for_each_expr_mut(&mut |expr| window_exprs.push(expr));
+    }
+    if let Some(grouping) = &mut grouping {
+        let exprs = targets.iter_mut().map(|target| &mut target.expr).chain(&mut having);
+        exprs.chain(window_exprs.iter_mut().map(|expr| &mut **expr)).try_for_each(|expr| grouping.rewrite(b, expr))?;
+    }
+    let before_windows = set_calls::needed_by(b, window_exprs.iter().map(|expr| &**expr), grouping.as_mut())?;
+    let after_windows = set_calls::needed_by(b, targets.iter().map(|target| &target.expr), grouping.as_mut())?;
+    if let Some(grouping) = grouping {
+        relation = grouping.into_operator(b, relation)?.filter(having);
+    }
+    relation = set_calls::join(relation, before_windows);
+    for mut window in windows {
+        window.for_each_input_mut(&mut |input| *input = mem::take(&mut relation));
+        relation = window;
+    }
+    Ok(set_calls::join(relation, after_windows))
+}

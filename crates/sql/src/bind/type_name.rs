@@ -1,0 +1,122 @@
+//! Resolves the names of types, tables and collations, which do not depend on the query's scope.
+
+use super::Schema;
+use super::binder::{error_at, located};
+use crate::algebra::Table;
+use crate::catalog::{self, TypeId};
+use crate::syntax::tree::{self, Literal, Name, Position, QualifiedName};
+use crate::types::Type;
+use atoll_model::{ErrorKind, Result};
+use std::sync::Arc;
+
+const SYSTEM_SCHEMA: &str = "pg_catalog";
+
+/// Joins the parts of a name with dots.
+pub(super) fn dotted(qualifiers: &[Name], name: &str) -> String {
+    qualifiers.iter().map(Name::as_str).chain([name]).collect::<Vec<_>>().join(".")
+}
+
+/// Returns the schema among the qualifiers of `name`, after checking the database before it.
+pub(super) fn schema_of<'a>(
+    schema: &dyn Schema,
+    qualifiers: &'a [Name],
+    name: &str,
+    position: Position,
+) -> Result<Option<&'a str>> {
+    match qualifiers {
+        [] => Ok(None),
+        [only] => Ok(Some(only)),
+        [database, last] if database == schema.database() => Ok(Some(last)),
+        [_, _] => {
+            let message = format!("cross-database references are not implemented: {}", dotted(qualifiers, name));
+            Err(error_at(position, ErrorKind::NotSupported, message))
+        }
+        _ => {
+            let message = format!("improper qualified name (too many dotted names): {}", dotted(qualifiers, name));
+            Err(error_at(position, ErrorKind::Syntax, message))
+        }
+    }
+}
+
+/// Returns true if `name` can refer to a built-in object. Its schema must exist.
+pub(super) fn is_built_in(schema: &dyn Schema, name: &QualifiedName) -> Result<bool> {
+    match schema_of(schema, &name.qualifiers, &name.name, name.position)? {
+        None | Some(SYSTEM_SCHEMA) => Ok(true),
+        Some(other) if schema.has_schema(other) => Ok(false),
+        Some(other) => {
+            Err(error_at(name.position, ErrorKind::InvalidSchema, format!("schema \"{other}\" does not exist")))
+        }
+    }
+}
+
+fn find_table(schema: &dyn Schema, name: &QualifiedName) -> Result<Option<Arc<Table>>> {
+    Ok(match schema_of(schema, &name.qualifiers, &name.name, name.position)? {
+        Some(qualifier) => schema.table(qualifier, &name.name),
+        None => {
+            let path = schema.search_path();
+            let implicit = path.iter().all(|entry| entry != SYSTEM_SCHEMA).then_some(SYSTEM_SCHEMA);
+            implicit.into_iter().chain(path.iter().map(Name::as_str)).find_map(|entry| schema.table(entry, &name.name))
+        }
+    })
+}
+
+pub(super) fn table(schema: &dyn Schema, name: &QualifiedName) -> Result<Arc<Table>> {
+    find_table(schema, name)?.ok_or_else(|| {
+        let message = format!("relation \"{}\" does not exist", dotted(&name.qualifiers, &name.name));
+        error_at(name.position, ErrorKind::UndefinedTable, message)
+    })
+}
+
+/// Resolves a type. The name of a table stands for the type of its rows.
+pub(super) fn resolve(schema: &dyn Schema, name: &tree::TypeName) -> Result<Type> {
+    let position = name.name.position;
+    let missing = || {
+        let brackets = if name.array_bounds.is_empty() { "" } else { "[]" };
+        let written = dotted(&name.name.qualifiers, &name.name.name);
+        error_at(position, ErrorKind::UndefinedObject, format!("type \"{written}{brackets}\" does not exist"))
+    };
+    let built_in = if is_built_in(schema, &name.name)? { catalog::type_named(&name.name.name) } else { None };
+    let mut ty = match built_in {
+        Some(id) => Type::from(id),
+        None => find_table(schema, &name.name)?.ok_or_else(missing)?.row_type(),
+    };
+    if !name.array_bounds.is_empty() {
+        ty.id = ty.id.array().ok_or_else(missing)?;
+    }
+    if !name.modifiers.is_empty() {
+        let arguments = name.modifiers.iter().map(modifier_argument).collect::<Result<Vec<_>>>();
+        ty = arguments.and_then(|arguments| Type::from_arguments(ty.id, &arguments)).map_err(located(position))?;
+    }
+    check_supported(&ty).map_err(located(position))?;
+    Ok(ty)
+}
+
+fn modifier_argument(argument: &tree::Expr) -> Result<i32> {
+    match &argument.kind {
+        tree::ExprKind::Literal(Literal::Integer(value)) => Ok(*value),
+        tree::ExprKind::Literal(Literal::Number(text) | Literal::String(text)) => atoll_model::text::parse_i32(text),
+        tree::ExprKind::Column(names) if names.len() == 1 => atoll_model::text::parse_i32(&names[0]),
+        _ => Err(atoll_model::Error::new(ErrorKind::Syntax, "type modifiers must be simple constants or identifiers")),
+    }
+}
+
+/// Rejects a type that has no representation.
+pub(super) fn check_supported(ty: &Type) -> Result<()> {
+    if ty.is_supported() {
+        return Ok(());
+    }
+    Err(atoll_model::Error::unsupported(format!("type {} is not supported", ty.id)))
+}
+
+/// Checks a COLLATE clause on a value of type `ty`. All supported collations compare bytewise.
+pub(super) fn check_collation(schema: &dyn Schema, collation: &QualifiedName, ty: TypeId) -> Result<()> {
+    if !ty.info().collatable && ty != TypeId::UNKNOWN {
+        let message = format!("collations are not supported by type {ty}");
+        return Err(error_at(collation.position, ErrorKind::DatatypeMismatch, message));
+    }
+    if is_built_in(schema, collation)? && matches!(&*collation.name, "default" | "C" | "POSIX" | "ucs_basic") {
+        return Ok(());
+    }
+    let message = format!("collation \"{}\" is not supported", collation.name);
+    Err(error_at(collation.position, ErrorKind::NotSupported, message).hint("Text is compared with the collation C."))
+}

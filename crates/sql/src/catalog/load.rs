@@ -1,0 +1,122 @@
+//! Reads the generated data files, which are embedded in the binary.
+//!
+//! Invariant: the files are well-formed, because the catalog's tests read all of them. A malformed file panics.
+
+use super::{Cast, CastContext, CastMethod, Category, Function, FunctionKind, Operator, TypeId, TypeInfo, Volatility};
+use std::str::FromStr;
+
+/// Returns the fields of each line after the header.
+fn rows<const N: usize>(file: &'static str) -> impl Iterator<Item = [&'static str; N]> {
+    file.lines().skip(1).map(|line| {
+        let mut fields = line.split('\t');
+        std::array::from_fn(|_| fields.next().unwrap_or_default())
+    })
+}
+
+fn list(field: &'static str) -> impl Iterator<Item = &'static str> {
+    field.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+fn number<T: FromStr>(field: &str) -> T {
+    field.parse().unwrap_or_else(|_| panic!("the SQL catalog has the invalid number {field:?}"))
+}
+
+fn type_with_oid(field: &str) -> Option<TypeId> {
+    (!field.is_empty()).then(|| TypeId(number(field)))
+}
+
+fn type_named(name: &str) -> TypeId {
+    super::type_named(name).unwrap_or_else(|| panic!("the SQL catalog lacks the type {name:?}"))
+}
+
+fn function_with_oid(field: &str) -> &'static Function {
+    super::function(number(field)).unwrap_or_else(|| panic!("the SQL catalog lacks the function {field}"))
+}
+
+/// Converts a constant such as `'{}'::jsonb` to its text format.
+fn constant_text(sql: &'static str) -> &'static str {
+    sql.split('\'').nth(1).unwrap_or(sql)
+}
+
+pub(super) fn types() -> Vec<TypeInfo> {
+    rows(include_str!("../../data/types.tsv"))
+        .map(|[oid, name, sql_name, kind, category, preferred, length, collatable, element, array, ordered]| TypeInfo {
+            id: TypeId(number(oid)),
+            name,
+            sql_name,
+            pseudo: kind == "p",
+            category: Category(category.as_bytes()[0]),
+            preferred: preferred == "t",
+            length: number(length),
+            collatable: collatable == "t",
+            element: type_with_oid(element),
+            array: type_with_oid(array),
+            ordered: ordered == "t",
+        })
+        .collect()
+}
+
+pub(super) fn functions() -> Vec<Function> {
+    rows(include_str!("../../data/functions.tsv")).map(function).collect()
+}
+
+fn function(fields: [&'static str; 14]) -> Function {
+    let [oid, name, arguments, result, implementation, kind, strict, volatility, returns_set, variadic, rest @ ..] =
+        fields;
+    let [direct_arguments, argument_names, outputs, defaults] = rest;
+    Function {
+        oid: number(oid),
+        name,
+        arguments: list(arguments).map(type_named).collect(),
+        result: type_named(result),
+        implementation,
+        kind: match kind {
+            "a" => FunctionKind::Aggregate,
+            "o" => FunctionKind::OrderedSet { direct_arguments: direct_arguments.parse().unwrap_or(0) },
+            "h" => FunctionKind::Hypothetical,
+            "w" => FunctionKind::Window,
+            _ => FunctionKind::Plain,
+        },
+        strict: strict == "t",
+        volatility: match volatility {
+            "i" => Volatility::Immutable,
+            "s" => Volatility::Stable,
+            _ => Volatility::Volatile,
+        },
+        returns_set: returns_set == "t",
+        variadic: list(variadic).next().map(type_named),
+        argument_names: list(argument_names).collect(),
+        outputs: list(outputs).filter_map(|item| item.split_once(':')).map(|(name, ty)| (name, type_named(ty))).collect(),
+        defaults: list(defaults).map(constant_text).collect(),
+    }
+}
+
+pub(super) fn operators() -> Vec<Operator> {
+    rows(include_str!("../../data/operators.tsv"))
+        .map(|[oid, name, left, right, function]| Operator {
+            oid: number(oid),
+            name,
+            operands: [left, right].into_iter().filter_map(type_with_oid).collect(),
+            function: function_with_oid(function),
+        })
+        .collect()
+}
+
+pub(super) fn casts() -> Vec<Cast> {
+    rows(include_str!("../../data/casts.tsv"))
+        .map(|[source, target, context, method, function]| Cast {
+            source: TypeId(number(source)),
+            target: TypeId(number(target)),
+            context: match context {
+                "i" => CastContext::Implicit,
+                "a" => CastContext::Assignment,
+                _ => CastContext::Explicit,
+            },
+            method: match method {
+                "f" => CastMethod::Function(function_with_oid(function)),
+                "b" => CastMethod::Relabel,
+                _ => CastMethod::ViaText,
+            },
+        })
+        .collect()
+}

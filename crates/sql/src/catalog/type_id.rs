@@ -1,0 +1,131 @@
+//! The identity and the properties of a type.
+//!
+//! Invariant: a [`TypeId`] always names a type in the catalog.
+
+use std::fmt;
+
+/// The object ID of a type.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TypeId(pub(super) u32);
+
+macro_rules! type_ids {
+    ($($constant:ident = $oid:literal $name:literal,)*) => {
+        impl TypeId {
+            $(#[doc = concat!("`", $name, "`")] pub const $constant: TypeId = TypeId($oid);)*
+        }
+
+        #[test]
+        fn constants_match_the_catalog() {
+            $(assert_eq!(TypeId::$constant.info().name, $name);)*
+        }
+    };
+}
+
+type_ids! {
+    BOOL = 16 "bool", BYTEA = 17 "bytea", CHAR = 18 "char", NAME = 19 "name", INT8 = 20 "int8", INT2 = 21 "int2",
+    INT2VECTOR = 22 "int2vector", INT4 = 23 "int4", REGPROC = 24 "regproc", TEXT = 25 "text", OID = 26 "oid",
+    OIDVECTOR = 30 "oidvector", JSON = 114 "json", CIDR = 650 "cidr", FLOAT4 = 700 "float4", FLOAT8 = 701 "float8",
+    UNKNOWN = 705 "unknown", INET = 869 "inet", INT4_ARRAY = 1007 "_int4", TEXT_ARRAY = 1009 "_text",
+    BPCHAR = 1042 "bpchar", VARCHAR = 1043 "varchar", DATE = 1082 "date", TIME = 1083 "time",
+    TIMESTAMP = 1114 "timestamp", TIMESTAMPTZ = 1184 "timestamptz", INTERVAL = 1186 "interval", TIMETZ = 1266 "timetz",
+    BIT = 1560 "bit", VARBIT = 1562 "varbit", NUMERIC = 1700 "numeric", REGCLASS = 2205 "regclass",
+    REGTYPE = 2206 "regtype", RECORD = 2249 "record", CSTRING = 2275 "cstring", ANY = 2276 "any",
+    ANYARRAY = 2277 "anyarray", VOID = 2278 "void", ANYELEMENT = 2283 "anyelement", RECORD_ARRAY = 2287 "_record",
+    ANYNONARRAY = 2776 "anynonarray", UUID = 2950 "uuid", ANYENUM = 3500 "anyenum", JSONB = 3802 "jsonb",
+    ANYRANGE = 3831 "anyrange", JSONPATH = 4072 "jsonpath", ANYMULTIRANGE = 4537 "anymultirange",
+    ANYCOMPATIBLEMULTIRANGE = 4538 "anycompatiblemultirange", ANYCOMPATIBLE = 5077 "anycompatible",
+    ANYCOMPATIBLEARRAY = 5078 "anycompatiblearray", ANYCOMPATIBLENONARRAY = 5079 "anycompatiblenonarray",
+    ANYCOMPATIBLERANGE = 5080 "anycompatiblerange",
+}
+
+/// The category of a type, which guides implicit conversions. The values are those of `pg_type.typcategory`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Category(pub u8);
+
+impl Category {
+    /// `text`, `varchar`, `bpchar` and `name`.
+    pub const STRING: Category = Category(b'S');
+    /// Integers, floats, `numeric`, and `oid` with its aliases.
+    pub const NUMERIC: Category = Category(b'N');
+}
+
+/// An entry of `pg_type`.
+#[derive(Debug)]
+pub struct TypeInfo {
+    /// The type.
+    pub id: TypeId,
+    /// The internal name, such as `int4`.
+    pub name: &'static str,
+    /// The name in messages, such as `integer`.
+    pub sql_name: &'static str,
+    /// True for a pseudo-type such as `record` or `anyelement`, which no column can have.
+    pub pseudo: bool,
+    /// The category.
+    pub category: Category,
+    /// True if the type is the preferred target of implicit conversions in its category.
+    pub preferred: bool,
+    /// The size in bytes that the wire protocol reports, or a negative number if it varies.
+    pub length: i16,
+    /// True if the type accepts COLLATE.
+    pub collatable: bool,
+    /// The element type of an array.
+    pub element: Option<TypeId>,
+    /// The type of an array with elements of this type.
+    pub array: Option<TypeId>,
+    pub(super) ordered: bool,
+}
+
+impl TypeId {
+    /// Returns the type with the given object ID.
+    pub fn from_oid(oid: u32) -> Option<TypeId> {
+        Self::find(oid).map(|info| info.id)
+    }
+
+    fn find(oid: u32) -> Option<&'static TypeInfo> {
+        let types = super::types();
+        types.binary_search_by_key(&oid, |info| info.id.0).ok().map(|index| &types[index])
+    }
+
+    /// Returns the object ID.
+    pub fn oid(self) -> u32 {
+        self.0
+    }
+
+    /// Returns the type's properties.
+    pub fn info(self) -> &'static TypeInfo {
+        Self::find(self.0).expect("every type ID comes from the catalog")
+    }
+
+    /// Returns the element type, if this is an array type.
+    pub fn element(self) -> Option<TypeId> {
+        self.info().element
+    }
+
+    /// Returns the type of an array with elements of this type.
+    pub fn array(self) -> Option<TypeId> {
+        self.info().array
+    }
+
+    /// Returns true if values of this type can be sorted and grouped. For `record`, that also depends on the fields.
+    pub fn is_ordered(self) -> bool {
+        self.element().unwrap_or(self).info().ordered
+    }
+
+    /// Returns true for the pseudo-types whose actual type is inferred from the arguments of a call.
+    pub fn is_polymorphic(self) -> bool {
+        self != TypeId::ANY && self.info().pseudo && self.info().name.starts_with("any")
+    }
+}
+
+/// Writes the name that messages use, such as `integer`.
+impl fmt::Display for TypeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.info().sql_name)
+    }
+}
+
+impl fmt::Debug for TypeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.info().name)
+    }
+}

@@ -1,0 +1,170 @@
+//! Grouping and aggregates.
+//!
+//! Invariant: the input is read once, and each row is added to one group of every grouping set.
+
+use super::buffer;
+use super::cursor::Cursor;
+use super::machine::Machine;
+use super::operators;
+use super::scalar::{self, evaluate_all, is_true};
+use crate::algebra::{Aggregate, AggregateCall, ArgumentOrder, Expr, FunctionCall, Order, Relation};
+use crate::catalog::FunctionKind;
+use crate::functions::{Accumulator, Implementation};
+use crate::types::{Datum, Type};
+use atoll_model::{Error, Result};
+use std::collections::HashMap;
+
+pub(super) fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, aggregate: &'a Aggregate) -> Result<Cursor<'a>> {
+    let groups = read_groups(m, input, aggregate)?;
+    let mut groups = aggregate.sets.iter().zip(groups).flat_map(|(set, groups)| groups.into_iter().map(move |group| (set, group)));
+    Ok(Cursor::new(move |m| {
+        let Some((set, group)) = groups.next() else { return Ok(false) };
+        for (index, ((column, _), value)) in aggregate.keys.iter().zip(group.keys).enumerate() {
+            m.set(*column, if set.contains(&index) { value } else { Datum::Null });
+        }
+        for (column, keys) in &aggregate.groupings {
+            m.set(*column, Datum::Int4(keys.iter().fold(0, |mask, key| mask << 1 | i32::from(!set.contains(key)))));
+        }
+        for ((column, call), state) in aggregate.calls.iter().zip(group.states) {
+            let result = state.finish(m, call)?;
+            m.set(*column, result);
+        }
+        Ok(true)
+    }))
+}
+
+struct Group {
+    /// The values of all keys in the group's first row.
+    keys: Vec<Datum>,
+    states: Vec<State>,
+}
+
+/// Returns the groups of each set, in the order of their first rows.
+fn read_groups<'a>(m: &mut Machine<'a>, input: &'a Relation, aggregate: &'a Aggregate) -> Result<Vec<Vec<Group>>> {
+    let new_group = |keys: Vec<Datum>| -> Result<Group> {
+        Ok(Group { keys, states: aggregate.calls.iter().map(|(_, call)| State::new(call)).collect::<Result<_>>()? })
+    };
+    let mut sets: Vec<(Vec<Group>, HashMap<Vec<u8>, usize>)> = aggregate.sets.iter().map(|_| Default::default()).collect();
+    let (mut input, mut kept) = (operators::open(m, input)?, 0);
+    while input.advance(m)? {
+        let keys = aggregate.keys.iter().map(|(_, key)| scalar::evaluate(m, key)).collect::<Result<Vec<_>>>()?;
+        let rows = aggregate.calls.iter().map(|(_, call)| row_of(m, call)).collect::<Result<Vec<_>>>()?;
+        for (set, (groups, by_key)) in aggregate.sets.iter().zip(&mut sets) {
+            let index = *by_key.entry(buffer::key(set.iter().map(|key| &keys[*key]))?).or_insert(groups.len());
+            if index == groups.len() {
+                groups.push(new_group(keys.clone())?);
+                kept += keys.len() + rows.len();
+            }
+            for ((state, (_, call)), row) in groups[index].states.iter_mut().zip(&aggregate.calls).zip(&rows) {
+                match (state, row) {
+                    (_, None) => {}
+                    (State::Running(running), Some(row)) => running.add(m, &call.call, row, &call.ty)?,
+                    (State::Collecting(collected), Some(row)) => {
+                        collected.push(row.clone());
+                        kept += row.len();
+                    }
+                }
+            }
+        }
+        buffer::check_size(kept, 0)?;
+    }
+    for (set, (groups, _)) in aggregate.sets.iter().zip(&mut sets) {
+        if set.is_empty() && groups.is_empty() {
+            groups.push(new_group(vec![Datum::Null; aggregate.keys.len()])?);
+        }
+    }
+    Ok(sets.into_iter().map(|(groups, _)| groups).collect())
+}
+
+/// Returns the arguments and sort values for the current row, or `None` if the filter rejects it.
+fn row_of<'a>(m: &mut Machine<'a>, call: &'a AggregateCall) -> Result<Option<Vec<Datum>>> {
+    let Some(mut row) = filtered_arguments(m, &call.call, call.filter.as_ref())? else { return Ok(None) };
+    row.extend(evaluate_all(m, &call.sort_values)?);
+    Ok(Some(row))
+}
+
+pub(super) fn filtered_arguments<'a>(m: &mut Machine<'a>, call: &'a FunctionCall, filter: Option<&'a Expr>) -> Result<Option<Vec<Datum>>> {
+    if filter.map_or(Ok(true), |filter| is_true(m, filter))? { evaluate_all(m, &call.arguments).map(Some) } else { Ok(None) }
+}
+
+/// An aggregate that receives its rows one at a time.
+pub(super) struct Running {
+    accumulator: Box<dyn Accumulator>,
+    accepts_nulls: bool,
+}
+
+impl Running {
+    pub fn new(call: &FunctionCall) -> Result<Running> {
+        match call.code {
+            Some(Implementation::Aggregate { new, accepts_nulls }) => Ok(Running { accumulator: new(), accepts_nulls }),
+            _ => Err(Error::unsupported(format!("aggregate {:?} is not supported", call.function))),
+        }
+    }
+
+    pub fn add(&mut self, m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], ty: &Type) -> Result<()> {
+        if self.accepts_nulls || !arguments.iter().any(Datum::is_null) {
+            self.accumulator.add(&scalar::invocation(m, call, arguments, ty))?;
+        }
+        Ok(())
+    }
+
+    pub fn finish(&self, m: &Machine<'_>, call: &FunctionCall, direct_arguments: &[Datum], ty: &Type) -> Result<Datum> {
+        self.accumulator.finish(&scalar::invocation(m, call, direct_arguments, ty))
+    }
+}
+
+enum State {
+    Running(Running),
+    /// The rows of an aggregate with DISTINCT or ORDER BY, which are sorted at the end.
+    Collecting(Vec<Vec<Datum>>),
+}
+
+impl State {
+    fn new(call: &AggregateCall) -> Result<State> {
+        Ok(if call.distinct || !call.order_by.is_empty() { State::Collecting(Vec::new()) } else { State::Running(Running::new(&call.call)?) })
+    }
+
+    fn finish<'a>(self, m: &mut Machine<'a>, call: &'a AggregateCall) -> Result<Datum> {
+        let direct = evaluate_all(m, &call.direct_arguments)?;
+        let rows = match self {
+            State::Running(running) => return running.finish(m, &call.call, &direct, &call.ty),
+            State::Collecting(rows) => rows,
+        };
+        let mut rows = rows.into_iter().map(|row| Ok((sort_key(call, &row)?, row))).collect::<Result<Vec<_>>>()?;
+        rows.sort_by(|(a, _), (b, _)| a.cmp(b));
+        if call.distinct {
+            rows.dedup_by(|(a, _), (b, _)| a == b);
+        }
+        if call.call.function.kind == FunctionKind::Hypothetical {
+            let keys: Vec<&[u8]> = rows.iter().map(|(key, _)| key.as_slice()).collect();
+            return hypothetical(call.call.function.name, &keys, &sort_key(call, &direct)?);
+        }
+        let mut running = Running::new(&call.call)?;
+        for (_, row) in rows {
+            running.add(m, &call.call, &row[..call.call.arguments.len()], &call.ty)?;
+        }
+        running.finish(m, &call.call, &direct, &call.ty)
+    }
+}
+
+/// With DISTINCT, the key includes all arguments, so that duplicates are adjacent.
+fn sort_key(call: &AggregateCall, row: &[Datum]) -> Result<Vec<u8>> {
+    let arguments = (0..row.len()).filter(|_| call.distinct).map(|index| ArgumentOrder { index, order: Order::default() });
+    let mut key = Vec::new();
+    for ArgumentOrder { index, order } in call.order_by.iter().copied().chain(arguments) {
+        buffer::append_sort_key(&row[index], order, &mut key)?;
+    }
+    Ok(key)
+}
+
+/// Returns the rank that a row with the key `own` would have among rows with the sorted `keys`.
+fn hypothetical(function: &str, keys: &[&[u8]], own: &[u8]) -> Result<Datum> {
+    let before = &keys[..keys.partition_point(|key| *key < own)];
+    Ok(match function {
+        "rank" => Datum::Int8(before.len() as i64 + 1),
+        "dense_rank" => Datum::Int8(before.chunk_by(|a, b| a == b).count() as i64 + 1),
+        "percent_rank" => Datum::Float8(before.len() as f64 / keys.len().max(1) as f64),
+        "cume_dist" => Datum::Float8((keys.partition_point(|key| *key <= own) + 1) as f64 / (keys.len() + 1) as f64),
+        other => return Err(Error::internal(format!("unknown hypothetical-set aggregate {other}"))),
+    })
+}

@@ -1,0 +1,68 @@
+//! The code of the built-in functions, operators, casts and aggregates.
+//!
+//! Invariant: a function depends only on its [`Call`]. It never panics, and its time and memory are bounded by the size
+//! of its arguments and its result, unless it checks for interrupts.
+
+mod array;
+mod binary;
+mod call;
+mod datetime;
+mod general;
+mod json;
+mod network;
+mod number;
+mod pattern;
+mod registry;
+mod string;
+
+pub use call::{Call, Environment};
+pub use registry::{Accumulator, Implementation, Rows};
+
+use crate::catalog::Function;
+use registry::Registry;
+use std::sync::LazyLock;
+
+static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
+    let mut registry = Registry::default();
+    array::register(&mut registry);
+    binary::register(&mut registry);
+    datetime::register(&mut registry);
+    general::register(&mut registry);
+    json::register(&mut registry);
+    network::register(&mut registry);
+    number::register(&mut registry);
+    pattern::register(&mut registry);
+    string::register(&mut registry);
+    registry
+});
+
+/// Returns the code of a function, or `None` if it needs the session or is not implemented.
+pub fn lookup(function: &Function) -> Option<Implementation> {
+    REGISTRY.entries.get(function.implementation).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::{self, FunctionKind};
+
+    #[test]
+    fn each_key_is_in_the_catalog_and_registered_once() {
+        assert_eq!(REGISTRY.duplicates, [""; 0]);
+        let is_unknown = |key: &&&str| catalog::functions().iter().all(|function| function.implementation != **key);
+        assert_eq!(REGISTRY.entries.keys().filter(is_unknown).collect::<Vec<_>>(), [&""; 0]);
+    }
+
+    #[test]
+    fn each_implementation_has_the_kind_of_its_function() {
+        for function in catalog::functions() {
+            let matches = match lookup(function) {
+                Some(Implementation::Scalar(_)) => function.kind == FunctionKind::Plain && !function.returns_set,
+                Some(Implementation::Set(_)) => function.returns_set,
+                Some(Implementation::Aggregate { .. }) => function.kind != FunctionKind::Plain,
+                None => true,
+            };
+            assert!(matches, "{function:?}");
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! PostgreSQL's SQL without storage or an optimizer: text to syntax tree to typed algebra, and a row evaluator.
+//!
+//! Invariant: this crate performs no I/O and uses neither DataFusion nor Arrow. Tables, the clock and the session's
+//! state come from traits that the caller implements.
+//!
+//! Each module uses only those listed before it: [`syntax`], [`catalog`], [`types`], [`functions`], [`algebra`],
+//! [`bind`], [`eval`].
+
+pub mod algebra;
+pub mod bind;
+pub mod catalog;
+pub mod eval;
+pub mod functions;
+mod stack;
+pub mod syntax;
+pub mod types;

@@ -1,0 +1,50 @@
+//! Protection of recursive functions against stack overflow.
+//!
+//! Invariant: every recursion whose depth depends on user input has a depth limit and calls [`grow`] at each level.
+
+use std::ops::{Deref, DerefMut};
+
+/// The stack space that one level of recursion may use. It suffices to drop a syntax tree of the maximum depth.
+const RED_ZONE: usize = 1 << 20;
+const SEGMENT: usize = 8 << 20;
+
+/// Runs `work`, on a new stack segment if the current one is almost full.
+pub(crate) fn grow<T>(work: impl FnOnce() -> T) -> T {
+    stacker::maybe_grow(RED_ZONE, SEGMENT, work)
+}
+
+/// A box for the child of a tree node. It can be cloned and dropped at any depth.
+#[derive(Debug)]
+pub struct Child<T: Default>(Box<T>);
+
+impl<T: Default> From<T> for Child<T> {
+    fn from(value: T) -> Self {
+        Child(Box::new(value))
+    }
+}
+
+impl<T: Default> Deref for Child<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+impl<T: Default> DerefMut for Child<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.0
+    }
+}
+
+impl<T: Default + Clone> Clone for Child<T> {
+    fn clone(&self) -> Self {
+        grow(|| Child(self.0.clone()))
+    }
+}
+
+impl<T: Default> Drop for Child<T> {
+    fn drop(&mut self) {
+        grow(|| *self.0 = T::default());
+    }
+}

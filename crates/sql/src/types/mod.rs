@@ -1,0 +1,36 @@
+//! Values of PostgreSQL's types: their representation, text and binary formats, order and arithmetic.
+//!
+//! Invariants:
+//! - Results, formats and SQLSTATEs are those of PostgreSQL 15 with the collation `C` and the encoding UTF-8.
+//! - No input causes a panic, and no value exceeds [`atoll_model::MAX_VALUE_BYTES`].
+//! - Every ordered type has a comparison key ([`Datum::append_key`]). Keys compare bytewise as their values do, equal
+//!   values have identical keys, and no key is a prefix of another.
+
+mod array;
+mod binary_format;
+mod bits;
+pub mod datetime;
+mod datum;
+pub mod float;
+mod inet;
+pub mod json;
+mod modifier;
+pub mod numeric;
+mod order;
+mod record;
+mod settings;
+mod sql_type;
+mod text_format;
+mod uuid;
+
+pub use array::{Array, Dimension, MAX_DIMENSIONS, Subscript};
+pub use bits::Bits;
+pub use datetime::{Date, DateStyle, Interval, IntervalStyle, Time, TimeTz, TimeZone, Timestamp, TimestampTz};
+pub use datum::{Datum, FromDatum};
+pub use inet::Inet;
+pub use json::{JsonPath, Jsonb};
+pub use numeric::Numeric;
+pub use record::Record;
+pub use settings::Settings;
+pub use sql_type::{Field, NO_MODIFIER, RowType, Type};
+pub use uuid::Uuid;

@@ -1,0 +1,33 @@
+//! The session state that affects how values are read, printed and converted.
+
+use super::{DateStyle, IntervalStyle, TimeZone, TimestampTz};
+
+/// The settings and the transaction time of a session. The defaults are PostgreSQL's, with the time zone UTC.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// `TimeZone`
+    pub zone: TimeZone,
+    /// `DateStyle`
+    pub date_style: DateStyle,
+    /// `IntervalStyle`
+    pub interval_style: IntervalStyle,
+    /// `extra_float_digits`
+    pub extra_float_digits: i32,
+    /// True if `bytea_output` is `escape`.
+    pub escape_bytea: bool,
+    /// The start of the transaction, which `now()` returns and inputs such as `'today'` use.
+    pub now: TimestampTz,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings {
+            zone: TimeZone::default(),
+            date_style: DateStyle::default(),
+            interval_style: IntervalStyle::default(),
+            extra_float_digits: 1,
+            escape_bytea: false,
+            now: TimestampTz::from_unix_micros(0),
+        }
+    }
+}
