@@ -9,8 +9,8 @@ pub(crate) const MAX_EXAMPLES: usize = 3;
 /// A difference from PostgreSQL that is intended.
 #[derive(Debug)]
 pub struct KnownDifference {
-    /// The start of the subject under which the report would list it, such as a signature.
-    pub subject: &'static str,
+    /// The starts of the subjects under which the report would list it, such as signatures.
+    pub subjects: &'static [&'static str],
     /// Text that the example contains, in its SQL or its results.
     pub contains: &'static str,
     /// Why the difference is accepted.
@@ -18,7 +18,48 @@ pub struct KnownDifference {
 }
 
 /// The differences that do not count as failures.
-pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[];
+pub static KNOWN_DIFFERENCES: &[KnownDifference] = &[
+    KnownDifference {
+        subjects: &["cbrt(", "dcbrt(", "operator ||/("],
+        contains: "Atoll:      SELECT 1",
+        reason: "The last digit depends on the math library.",
+    },
+    KnownDifference {
+        subjects: &["convert", "length(bytea, name)"],
+        contains: "0A000 encoding",
+        reason: "Only UTF8, LATIN1 and SQL_ASCII are converted.",
+    },
+    KnownDifference {
+        subjects: &["cast \"char\" to bpchar", "bpchar(char)"],
+        contains: "22021",
+        reason: "PostgreSQL returns text that is not UTF-8 for a byte above 127.",
+    },
+    KnownDifference {
+        subjects: &["cast interval to interval", "operator +(time", "operator -(time"],
+        contains: "9223372036854775807 microseconds",
+        reason: "PostgreSQL 15 wraps around on overflow.",
+    },
+    KnownDifference {
+        subjects: &["to_char(int4, text)"],
+        contains: "22003",
+        reason: "PostgreSQL 15 wraps around when the pattern V overflows.",
+    },
+    KnownDifference {
+        subjects: &["input of jsonpath"],
+        contains: "PostgreSQL: 2201B",
+        reason: "An invalid like_regex pattern is reported when the path is evaluated, not when it is read.",
+    },
+    KnownDifference {
+        subjects: &["input of timestamptz"],
+        contains: "1800-01-01 00:00 Europe/Amsterdam",
+        reason: "The bundled time zone database merges zones that have agreed since 1970, and Debian's does not.",
+    },
+    KnownDifference {
+        subjects: &["syntax of"],
+        contains: "subquery in FROM must have an alias",
+        reason: "The alias is optional, as in PostgreSQL 16.",
+    },
+];
 
 /// The outcome of one case.
 #[derive(PartialEq)]
@@ -80,7 +121,9 @@ impl Report {
 }
 
 fn is_known(subject: &str, example: &str) -> bool {
-    KNOWN_DIFFERENCES.iter().any(|known| subject.starts_with(known.subject) && example.contains(known.contains))
+    KNOWN_DIFFERENCES
+        .iter()
+        .any(|known| known.subjects.iter().any(|start| subject.starts_with(start)) && example.contains(known.contains))
 }
 
 impl fmt::Display for Report {

@@ -52,3 +52,32 @@ fn outcome(client: &mut Client, sql: &str) -> (Result<Reply, Option<String>>, ch
     };
     (result.map_err(|error: Error| error.sqlstate().map(str::to_owned)), client.transaction_status())
 }
+
+#[test]
+fn large_statements_return_a_result_or_a_limit_error() -> TestResult {
+    let server = TestServer::start(0)?;
+    let mut client = server.connect()?;
+    let nest = |depth: usize, open: &str, core: &str, close: &str| {
+        format!("SELECT {}{core}{}", open.repeat(depth), close.repeat(depth))
+    };
+    let list = |count: usize, item: &str, separator: &str| vec![item; count].join(separator);
+    let tables: Vec<String> = (0..100_000).map(|number| format!("abs(1) t{number}")).collect();
+    for (sql, expected) in [
+        (format!("SELECT length('{}')", "x".repeat(1 << 20)), Ok("1048576")),
+        (format!("SELECT 2 IN ({}, 2)", list(100_000, "1", ", ")), Ok("t")),
+        (format!("SELECT {}", list(100_000, "true", " AND ")), Ok("t")),
+        (format!("SELECT {}", list(1_900, "1", " + ")), Ok("1900")),
+        (list(1_900, "SELECT 1", " UNION "), Ok("1")),
+        (nest(30, "abs(", "-1", ")"), Ok("1")),
+        (nest(400, "(SELECT ", "1", ")"), Ok("1")),
+        (nest(100, "(", "true", " BETWEEN false AND true)"), Ok("t")),
+        (nest(10_000, "(", "1", ")"), Err("54001")),
+        (format!("SELECT {}", list(100_000, "1", " + ")), Err("54001")),
+        (format!("SELECT 1 FROM {}", tables.join(", ")), Err("54001")),
+    ] {
+        let result = client.query(&sql);
+        let actual = result.as_ref().map(Reply::scalar).map_err(Error::sqlstate);
+        assert_eq!(actual, expected.map(Some).map_err(Some), "{}", &sql[..60]);
+    }
+    Ok(())
+}

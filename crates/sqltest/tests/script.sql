@@ -66,3 +66,16 @@ EXECUTE p (1, 'z');
 COPY t (a, s) FROM STDIN; -- data: 7,a\tb \N,\x41\102
 COPY t (a, s) FROM STDIN; -- data: 8
 TABLE t;
+-- An unused column of a subquery is not evaluated, unless it is volatile.
+SELECT x FROM (SELECT x, 1 / x AS y FROM (VALUES (0)) v (x)) s
+CREATE SEQUENCE unused_column
+SELECT x FROM (SELECT 1 AS x, nextval('unused_column')) s
+SELECT nextval('unused_column')
+-- A merged column is grouped if the columns that it is computed from are.
+SELECT k FROM (VALUES (1)) a (k) LEFT JOIN (VALUES (1::int8)) b (k) USING (k) GROUP BY a.k
+SELECT k FROM (VALUES (1)) a (k) FULL JOIN (VALUES (2)) b (k) USING (k) GROUP BY a.k, b.k ORDER BY 1
+SELECT k FROM (VALUES (1)) a (k) FULL JOIN (VALUES (2)) b (k) USING (k) GROUP BY a.k
+-- Untyped literals, exact values and rarely used syntax.
+SELECT 33::numeric, 200000000::numeric * 1::numeric * 1::numeric, array_remove(array[1, null], null)
+SELECT interval '3000000 hours', N'text', 1 OPERATOR(pg_catalog.=) 1, jsonb_array_elements_text('[{"a":1}]')
+SELECT string_agg(DISTINCT a, ',' ORDER BY a), string_agg(DISTINCT b, ',' ORDER BY b DESC) FROM (VALUES ('x', 'p'), ('y', 'q'), ('x', 'q')) v (a, b)

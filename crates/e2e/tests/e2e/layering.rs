@@ -27,6 +27,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("atoll-adapters", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-storage", "atoll-tls", "atoll-http"]),
     ("atoll-node", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-protocol"]),
     ("atoll-peers", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-protocol", "atoll-storage"]),
+    ("atoll-sql", &["atoll-model"]),
+    ("atoll-sqltest", &["atoll-e2e", "atoll-model", "atoll-sql"]),
     ("atoll-query", &["atoll-macros", "atoll-model", "atoll-ports"]),
     ("atoll-front", &["atoll-macros", "atoll-model", "atoll-ports"]),
     ("atoll-cli", &["atoll-tls"]),
@@ -77,7 +79,10 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("tonic", &["atoll-adapters"]),
     ("axum", &["atoll-front", "atoll-bench"]),
     // DataFusion depends on object_store, whose S3 client brings hyper, rustls and reqwest into `atoll-query`.
-    ("hyper", &["atoll-http", "atoll-e2e", "atoll-adapters", "atoll-front", "atoll-query", "atoll-bench"]),
+    (
+        "hyper",
+        &["atoll-http", "atoll-e2e", "atoll-sqltest", "atoll-adapters", "atoll-front", "atoll-query", "atoll-bench"],
+    ),
     ("rustls", &["atoll-adapters", "atoll-front", "atoll-query", "atoll-tls", "atoll-cli", "atoll-bench"]),
     ("reqwest", &["atoll-adapters", "atoll-query"]),
     ("utoipa", &["atoll-front"]),
@@ -100,6 +105,7 @@ const CONFINED: &[(&str, &[&str])] = &[
         &[
             "atoll-http",
             "atoll-e2e",
+            "atoll-sqltest",
             "atoll-ports",
             "atoll-storage",
             "atoll-adapters",
@@ -119,7 +125,7 @@ const CONFINED: &[(&str, &[&str])] = &[
 const TOP_LAYER: &[&str] = &["atoll-server", "atoll-tools", "atoll"];
 
 /// The crates whose top-level modules must not import each other in a cycle.
-const ACYCLIC: &[&str] = &["node"];
+const ACYCLIC: &[&str] = &["node", "sql"];
 
 /// Crate families that must appear in only one version, because their types cross crate boundaries.
 const ONE_VERSION: &[&str] = &["arrow", "datafusion", "sqlparser", "tokio", "postgres-protocol", "rustls"];
@@ -346,7 +352,7 @@ fn cycles(mut imports: Imports) -> Imports {
 fn top_level_modules_have_no_import_cycles() -> TestResult {
     for name in ACYCLIC {
         let imports = imports(&atoll_e2e::repository().join("crates").join(name).join("src"))?;
-        assert!(imports.len() > 10, "found too few modules in {name}: {imports:?}");
+        assert!(imports.len() > 5, "found too few modules in {name}: {imports:?}");
         assert_eq!(cycles(imports), Imports::new(), "the modules of {name} import each other");
     }
     Ok(())

@@ -10,6 +10,7 @@
 
 mod expr;
 mod modify;
+mod prune;
 mod pushdown;
 mod relation;
 mod table;
@@ -19,6 +20,7 @@ mod visit;
 pub use crate::stack::Child;
 pub use expr::*;
 pub use modify::*;
+pub(crate) use prune::remove_unused_columns;
 pub use pushdown::push_down_filters;
 pub use relation::*;
 pub use table::*;

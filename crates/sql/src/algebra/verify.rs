@@ -64,7 +64,9 @@ impl Verifier<'_> {
             Relation::Join(join) => self.expect(&join.condition, TypeId::BOOL),
             Relation::Map(_, columns) => columns.iter().for_each(|(column, expr)| self.expect_column(expr, *column)),
             Relation::Values { columns, rows } => {
-                rows.iter().flat_map(|row| row.iter().zip(columns)).for_each(|(expr, id)| self.expect_column(expr, *id));
+                rows.iter()
+                    .flat_map(|row| row.iter().zip(columns))
+                    .for_each(|(expr, id)| self.expect_column(expr, *id));
             }
             Relation::Project(_, columns) | Relation::Distinct(_, columns) => {
                 columns.iter().for_each(|column| self.column(*column));
@@ -145,9 +147,10 @@ impl Verifier<'_> {
     fn signature(&mut self, call: &FunctionCall) {
         let declared = &call.function.arguments;
         let count_matches = call.argument_types.len() == declared.len() || call.function.variadic == Some(TypeId::ANY);
-        let types_match = declared.iter().zip(&call.argument_types).all(|(declared, actual)| {
-            declared == actual || *declared == TypeId::ANY || declared.is_polymorphic()
-        });
+        let types_match = declared
+            .iter()
+            .zip(&call.argument_types)
+            .all(|(declared, actual)| declared == actual || *declared == TypeId::ANY || declared.is_polymorphic());
         if !count_matches || !types_match {
             self.report(|| format!("{:?} is called with {:?}", call.function, call.argument_types));
         }

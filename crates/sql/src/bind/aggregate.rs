@@ -61,7 +61,8 @@ pub(super) fn bind_call(b: &mut Binder<'_>, syntax: &tree::FunctionCall, call: F
     }
     let filter = clause::condition(b, Clause::Filter, syntax.filter.as_ref())?;
     let (direct_arguments, order_by, sort_values) = (Vec::new(), Vec::new(), Vec::new());
-    let mut aggregate = AggregateCall { call, direct_arguments, ty, distinct: syntax.distinct, order_by, sort_values, filter };
+    let mut aggregate =
+        AggregateCall { call, direct_arguments, ty, distinct: syntax.distinct, order_by, sort_values, filter };
     if syntax.within_group {
         bind_within_group(b, syntax, &mut aggregate)?;
     } else {
@@ -85,7 +86,11 @@ pub(super) fn bind_call(b: &mut Binder<'_>, syntax: &tree::FunctionCall, call: F
         column
     });
     if calls.len() > MAX_CALLS {
-        return Err(error_at(position, ErrorKind::StatementTooComplex, format!("a query can have at most {MAX_CALLS} aggregates")));
+        return Err(error_at(
+            position,
+            ErrorKind::StatementTooComplex,
+            format!("a query can have at most {MAX_CALLS} aggregates"),
+        ));
     }
     Ok(b.columns.reference(column, position))
 }
@@ -115,7 +120,11 @@ fn bind_within_group(b: &mut Binder<'_>, syntax: &tree::FunctionCall, aggregate:
     Ok(())
 }
 
-fn bind_order_and_distinct(b: &mut Binder<'_>, syntax: &tree::FunctionCall, aggregate: &mut AggregateCall) -> Result<()> {
+fn bind_order_and_distinct(
+    b: &mut Binder<'_>,
+    syntax: &tree::FunctionCall,
+    aggregate: &mut AggregateCall,
+) -> Result<()> {
     let arguments = &aggregate.call.arguments;
     for key in &syntax.order_by {
         let mut value = expr::bind(b, &key.expr)?;

@@ -34,7 +34,8 @@ pub(super) fn to_column(b: &mut Binder<'_>, value: Expr, name: &str, ty: &Type) 
     let (source, position) = (value.ty.id, value.position);
     coerce::convert(b, value, ty, CastContext::Assignment)?.ok_or_else(|| {
         let message = format!("column \"{name}\" is of type {} but expression is of type {source}", ty.id);
-        error_at(position, ErrorKind::DatatypeMismatch, message).hint("You will need to rewrite or cast the expression.")
+        error_at(position, ErrorKind::DatatypeMismatch, message)
+            .hint("You will need to rewrite or cast the expression.")
     })
 }
 
@@ -53,7 +54,9 @@ fn part(b: &mut Binder<'_>, target: &TargetColumn, column: &Column) -> Result<(c
         None => indirection::subscripts(b, &column.ty, &target.path, position),
         Some(PathStep::Field(field)) => {
             let (name, ty) = (&column.name, column.ty.id);
-            let message = format!("cannot assign to field \"{field}\" of column \"{name}\" because its type {ty} is not a composite type");
+            let message = format!(
+                "cannot assign to field \"{field}\" of column \"{name}\" because its type {ty} is not a composite type"
+            );
             Err(error_at(position, ErrorKind::DatatypeMismatch, message))
         }
         Some(_) => Err(error_at(position, ErrorKind::NotSupported, "row expansion via \"*\" is not supported here")),
@@ -61,13 +64,23 @@ fn part(b: &mut Binder<'_>, target: &TargetColumn, column: &Column) -> Result<(c
 }
 
 /// Returns the new value of `column` after `value` is assigned to `target`. `base` is its value before.
-pub(super) fn store(b: &mut Binder<'_>, target: &TargetColumn, column: &Column, base: Expr, value: Expr) -> Result<Expr> {
+pub(super) fn store(
+    b: &mut Binder<'_>,
+    target: &TargetColumn,
+    column: &Column,
+    base: Expr,
+    value: Expr,
+) -> Result<Expr> {
     if target.path.is_empty() {
         return to_column(b, value, &column.name, &column.ty);
     }
     let (subscripts, ty) = part(b, target, column)?;
     let value = to_column(b, value, &column.name, &ty)?;
-    Ok(Expr::new(ExprKind::Assign(Box::new(base), subscripts, Box::new(value)), column.ty.clone(), target.name.position))
+    Ok(Expr::new(
+        ExprKind::Assign(Box::new(base), subscripts, Box::new(value)),
+        column.ty.clone(),
+        target.name.position,
+    ))
 }
 
 /// Checks that DEFAULT is assigned to a whole column.
@@ -79,7 +92,12 @@ pub(super) fn check_default(target: &TargetColumn) -> Result<()> {
 }
 
 /// Binds a SET clause. `old_row` has the columns of the row before the update.
-pub(super) fn assignments(b: &mut Binder<'_>, table: &TargetTable, list: &[Assignment], old_row: &[ColumnId]) -> Result<Assignments> {
+pub(super) fn assignments(
+    b: &mut Binder<'_>,
+    table: &TargetTable,
+    list: &[Assignment],
+    old_row: &[ColumnId],
+) -> Result<Assignments> {
     let mut set = SetClause { table, old_row, bound: Assignments::default(), whole: Vec::new() };
     clause::within(b, Clause::Update, |b| {
         b.nested(list.len(), |b| {
@@ -138,7 +156,10 @@ impl SetClause<'_> {
         let column = &self.table.table.columns[index];
         let earlier = self.bound.values.extract_if(.., |(other, _)| *other == index).next();
         if earlier.is_some() && (target.path.is_empty() || self.whole.contains(&index)) {
-            return Err(Error::new(ErrorKind::Syntax, format!("multiple assignments to same column \"{}\"", column.name)));
+            return Err(Error::new(
+                ErrorKind::Syntax,
+                format!("multiple assignments to same column \"{}\"", column.name),
+            ));
         }
         let value = match (value, &column.default) {
             (None, _) => check_default(target).and_then(|()| self.table.default_value(b, index))?,
@@ -147,7 +168,8 @@ impl SetClause<'_> {
                 return Err(Error::new(ErrorKind::GeneratedAlways, message));
             }
             (Some(value), _) => {
-                let base = earlier.map_or_else(|| b.columns.reference(self.old_row[index], target.name.position), |(_, base)| base);
+                let base = earlier
+                    .map_or_else(|| b.columns.reference(self.old_row[index], target.name.position), |(_, base)| base);
                 store(b, target, column, base, value)?
             }
         };

@@ -164,6 +164,8 @@ pub(super) struct ColumnInfo {
     pub origin: Option<(Arc<Table>, usize)>,
     /// The entry of [`Binder::accesses`] that records reads of this column.
     pub access: Option<usize>,
+    /// For a column that USING merges, its value in terms of the joined columns.
+    pub definition: Option<Expr>,
 }
 
 /// The columns of a statement.
@@ -172,7 +174,7 @@ pub(super) struct Columns(Vec<ColumnInfo>);
 
 impl Columns {
     pub fn add(&mut self, ty: Type, level: usize, role: Role) -> ColumnId {
-        self.0.push(ColumnInfo { ty, level, role, label: None, origin: None, access: None });
+        self.0.push(ColumnInfo { ty, level, role, label: None, origin: None, access: None, definition: None });
         ColumnId(self.0.len() as u32 - 1)
     }
 

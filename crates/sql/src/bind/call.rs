@@ -84,7 +84,9 @@ pub(super) fn apply(b: &mut Binder<'_>, syntax: &tree::FunctionCall, mut argumen
     let call = arrange(b, &candidate, arguments, syntax)?;
     match function.kind {
         _ if syntax.over.is_some() => window::bind_call(b, syntax, call, result),
-        FunctionKind::Plain if function.returns_set => set_calls::bind(b, Expr::new(ExprKind::Call(call), result, position)),
+        FunctionKind::Plain if function.returns_set => {
+            set_calls::bind(b, Expr::new(ExprKind::Call(call), result, position))
+        }
         FunctionKind::Plain => Ok(Expr::new(ExprKind::Call(call), result, position)),
         _ => aggregate::bind_call(b, syntax, call, result),
     }
@@ -222,7 +224,9 @@ fn cast_target(syntax: &tree::FunctionCall, arguments: &[Expr]) -> Option<TypeId
         || (source == TypeId::UNKNOWN && matches!(argument.kind, ExprKind::Constant(_)))
         || match coerce::path(source, target, CastContext::Explicit) {
             Some(Path::Cast(CastMethod::Relabel)) => true,
-            Some(Path::Cast(CastMethod::ViaText)) => source != TypeId::RECORD || target.info().category != Category::STRING,
+            Some(Path::Cast(CastMethod::ViaText)) => {
+                source != TypeId::RECORD || target.info().category != Category::STRING
+            }
             _ => false,
         };
     (is_cast && is_simple(syntax)).then_some(target)
@@ -272,7 +276,9 @@ pub(super) fn unresolved(syntax: &tree::FunctionCall, actual: &[Type], failure: 
         Failure::NoMatch => {
             (ErrorKind::UndefinedFunction, "does not exist", "No function matches the given name and argument types.")
         }
-        Failure::Ambiguous => (ErrorKind::AmbiguousFunction, "is not unique", "Could not choose a best candidate function."),
+        Failure::Ambiguous => {
+            (ErrorKind::AmbiguousFunction, "is not unique", "Could not choose a best candidate function.")
+        }
     };
     let name = type_name::dotted(&syntax.name.qualifiers, &syntax.name.name);
     error_at(syntax.name.position, kind, format!("function {name}({}) {problem}", arguments.join(", ")))

@@ -56,7 +56,9 @@ pub(super) fn convert(b: &mut Binder<'_>, expr: Expr, target: &Type, context: Ca
         }
     } else {
         match &target.row {
-            Some(row) if expr.ty.row != target.row && source == TypeId::RECORD => convert_fields(b, expr, row, context)?,
+            Some(row) if expr.ty.row != target.row && source == TypeId::RECORD => {
+                convert_fields(b, expr, row, context)?
+            }
             Some(_) if expr.ty.row != target.row => convert_elements(b, expr, target, context)?,
             _ => Some(expr),
         }

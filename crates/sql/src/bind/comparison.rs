@@ -114,7 +114,13 @@ pub(super) fn rows(b: &mut Binder<'_>, name: &QualifiedName, left: Vec<Expr>, ri
     Ok(boolean(kind, position))
 }
 
-pub(super) fn distinct(b: &mut Binder<'_>, left: &tree::Expr, right: &tree::Expr, negated: bool, position: Position) -> Result<Expr> {
+pub(super) fn distinct(
+    b: &mut Binder<'_>,
+    left: &tree::Expr,
+    right: &tree::Expr,
+    negated: bool,
+    position: Position,
+) -> Result<Expr> {
     let pair = |b: &mut Binder<'_>, pair| {
         let call = operator::predicate(b, &operator::named("=", position), pair, "IS DISTINCT FROM")?;
         Ok(boolean(ExprKind::Distinct(call), position))
@@ -162,7 +168,13 @@ pub(super) fn between(
 }
 
 /// Binds `[NOT] IN (list)`. The items that read no column of this query become one array if they have a common type.
-pub(super) fn in_list(b: &mut Binder<'_>, operand: &tree::Expr, list: &[tree::Expr], negated: bool, position: Position) -> Result<Expr> {
+pub(super) fn in_list(
+    b: &mut Binder<'_>,
+    operand: &tree::Expr,
+    list: &[tree::Expr],
+    negated: bool,
+    position: Position,
+) -> Result<Expr> {
     let name = operator::named(if negated { "<>" } else { "=" }, position);
     let operand = Operand::bind(b, operand)?;
     let mut items = list.iter().map(|item| Operand::bind(b, item)).collect::<Result<Vec<_>>>()?;
@@ -193,7 +205,12 @@ pub(super) fn in_list(b: &mut Binder<'_>, operand: &tree::Expr, list: &[tree::Ex
 }
 
 /// Removes the items of an IN list that can be compared with an operand of type `operand` as one array.
-fn take_array(b: &mut Binder<'_>, operand: TypeId, items: &mut Vec<Operand>, position: Position) -> Result<Option<Expr>> {
+fn take_array(
+    b: &mut Binder<'_>,
+    operand: TypeId,
+    items: &mut Vec<Operand>,
+    position: Position,
+) -> Result<Option<Expr>> {
     let level = b.scopes.level();
     let constant_type = |item: &Operand| match item {
         Operand::Value(value) if !value.reads(|column| b.columns.info(column).level == level) => Some(value.ty.id),
@@ -202,7 +219,9 @@ fn take_array(b: &mut Binder<'_>, operand: TypeId, items: &mut Vec<Operand>, pos
     let mut types = vec![operand];
     types.extend(items.iter().filter_map(constant_type));
     let common = coerce::common_type(types.iter().copied()).ok().filter(|common| {
-        *common != TypeId::RECORD && common.array().is_some() && types.iter().all(|ty| coerce::is_implicit(*ty, *common))
+        *common != TypeId::RECORD
+            && common.array().is_some()
+            && types.iter().all(|ty| coerce::is_implicit(*ty, *common))
     });
     let Some(common) = common.filter(|_| types.len() > 2) else { return Ok(None) };
     let taken: Vec<Operand> = items.extract_if(.., |item| constant_type(item).is_some()).collect();

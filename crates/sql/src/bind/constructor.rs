@@ -17,7 +17,12 @@ const MAX_NESTED_FIELDS: usize = 10 * MAX_COLUMNS;
 const MAX_ROW_DEPTH: usize = 100;
 
 /// Binds `ARRAY[…]`. If it is the operand of a cast to the array type `target`, each element is cast.
-pub(super) fn array(b: &mut Binder<'_>, elements: &[tree::Expr], target: Option<&Type>, position: Position) -> Result<Expr> {
+pub(super) fn array(
+    b: &mut Binder<'_>,
+    elements: &[tree::Expr],
+    target: Option<&Type>,
+    position: Position,
+) -> Result<Expr> {
     let element = |element: &tree::Expr| match &element.kind {
         Syntax::Array(inner) => b.nested(1, |b| array(b, inner, target, element.position)),
         _ => expr::bind(b, element),
@@ -67,7 +72,8 @@ pub(super) fn row_of(fields: Vec<Expr>, position: Position) -> Result<Expr> {
 
 pub(super) fn named_row(fields: Vec<Target>, position: Position) -> Result<Expr> {
     check_width(fields.len(), "ROW expressions")?;
-    let (fields, values) = fields.into_iter().map(|Target { name, expr }| (Field { name, ty: expr.ty.clone() }, expr)).unzip();
+    let (fields, values) =
+        fields.into_iter().map(|Target { name, expr }| (Field { name, ty: expr.ty.clone() }, expr)).unzip();
     let row = RowType { fields };
     if !fits(&row, MAX_ROW_DEPTH, &mut { MAX_NESTED_FIELDS }) {
         return Err(error_at(position, ErrorKind::StatementTooComplex, "row value has too many nested fields"));

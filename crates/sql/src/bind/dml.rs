@@ -23,7 +23,11 @@ pub(super) fn statement(b: &mut Binder<'_>, statement: &Dml) -> Result<Output> {
     }
 }
 
-fn change(b: &mut Binder<'_>, with: Option<&tree::With>, bind: impl FnOnce(&mut Binder<'_>) -> Result<Output>) -> Result<Output> {
+fn change(
+    b: &mut Binder<'_>,
+    with: Option<&tree::With>,
+    bind: impl FnOnce(&mut Binder<'_>) -> Result<Output>,
+) -> Result<Output> {
     b.in_query(|b| {
         let common_tables = with::bind(b, with)?;
         Ok(Output { common_tables, ..bind(b)? })
@@ -31,7 +35,12 @@ fn change(b: &mut Binder<'_>, with: Option<&tree::With>, bind: impl FnOnce(&mut 
 }
 
 /// Returns the rows of the table, joined with the other items, that satisfy the filter.
-fn affected_rows(b: &mut Binder<'_>, table: &mut TargetTable, others: &[FromItem], filter: Option<&RowFilter>) -> Result<Relation> {
+fn affected_rows(
+    b: &mut Binder<'_>,
+    table: &mut TargetTable,
+    others: &[FromItem],
+    filter: Option<&RowFilter>,
+) -> Result<Relation> {
     let (scan, item) = table.scan(b)?;
     b.scopes.current().items.push(Item { visibility: Visibility::ForbiddenLateral, ..item });
     let (relation, _) = from::list(b, Some(scan), others)?;
@@ -96,7 +105,10 @@ fn check_merge(merge: &tree::Merge) -> Result<()> {
     let mut is_exhausted = [false; 2];
     for clause in &merge.clauses {
         if std::mem::replace(&mut is_exhausted[usize::from(clause.matched)], clause.condition.is_none()) {
-            return Err(Error::new(ErrorKind::Syntax, "unreachable WHEN clause specified after unconditional WHEN clause"));
+            return Err(Error::new(
+                ErrorKind::Syntax,
+                "unreachable WHEN clause specified after unconditional WHEN clause",
+            ));
         }
     }
     Ok(())

@@ -95,7 +95,13 @@ fn condition(b: &mut Binder<'_>, expr: &tree::Expr, construct: &str) -> Result<E
 /// The constructor of an expression with a list of operands.
 type ListKind = fn(Vec<Expr>) -> ExprKind;
 
-fn connective(b: &mut Binder<'_>, operands: &[tree::Expr], name: &str, kind: ListKind, position: Position) -> Result<Expr> {
+fn connective(
+    b: &mut Binder<'_>,
+    operands: &[tree::Expr],
+    name: &str,
+    kind: ListKind,
+    position: Position,
+) -> Result<Expr> {
     let operands = operands.iter().map(|operand| condition(b, operand, name)).collect::<Result<_>>()?;
     Ok(Expr::new(kind(operands), TypeId::BOOL, position))
 }
@@ -129,7 +135,11 @@ fn cast(b: &mut Binder<'_>, operand: &tree::Expr, target: &tree::TypeName, posit
 
 /// Builds an expression that uses `value` several times. `build` receives an expression that it can clone cheaply, and
 /// whose clones do not evaluate a volatile function again.
-pub(super) fn sharing(b: &mut Binder<'_>, value: Expr, build: impl FnOnce(&mut Binder<'_>, &Expr) -> Result<Expr>) -> Result<Expr> {
+pub(super) fn sharing(
+    b: &mut Binder<'_>,
+    value: Expr,
+    build: impl FnOnce(&mut Binder<'_>, &Expr) -> Result<Expr>,
+) -> Result<Expr> {
     /// Small expressions are repeated, because an index can serve `a > 1 AND a < 5` but not the equivalent `Let`.
     const MAX_REPEATED_NODES: usize = 8;
     if size(&value) <= MAX_REPEATED_NODES && !value.is_volatile() {
@@ -141,7 +151,11 @@ pub(super) fn sharing(b: &mut Binder<'_>, value: Expr, build: impl FnOnce(&mut B
 }
 
 /// Rejects set-returning functions in a construct that evaluates its operands conditionally.
-fn without_set_functions(b: &mut Binder<'_>, construct: &str, bind: impl FnOnce(&mut Binder<'_>) -> Result<Expr>) -> Result<Expr> {
+fn without_set_functions(
+    b: &mut Binder<'_>,
+    construct: &str,
+    bind: impl FnOnce(&mut Binder<'_>) -> Result<Expr>,
+) -> Result<Expr> {
     let before = b.scopes.current().set_calls.uses();
     let expr = bind(b)?;
     if b.scopes.current().set_calls.uses() == before {
@@ -170,7 +184,8 @@ fn case(
         }
         let mut otherwise = otherwise.map(|result| bind(b, result)).transpose()?.unwrap_or_default();
         // ELSE comes first, because it has the most weight in PostgreSQL's choice of the type.
-        let mut results: Vec<_> = [&mut otherwise].into_iter().chain(bound.iter_mut().map(|(_, result)| result)).collect();
+        let mut results: Vec<_> =
+            [&mut otherwise].into_iter().chain(bound.iter_mut().map(|(_, result)| result)).collect();
         let ty = coerce::unify(b, &mut results, "CASE")?;
         Ok(Expr::new(ExprKind::Case(bound, Box::new(otherwise)), ty, position))
     };
@@ -187,7 +202,13 @@ fn choice(b: &mut Binder<'_>, operands: &[tree::Expr], name: &str, kind: ListKin
     Ok(Expr::new(kind(operands), ty, position))
 }
 
-fn extreme(b: &mut Binder<'_>, operands: &[tree::Expr], name: &str, kind: ListKind, position: Position) -> Result<Expr> {
+fn extreme(
+    b: &mut Binder<'_>,
+    operands: &[tree::Expr],
+    name: &str,
+    kind: ListKind,
+    position: Position,
+) -> Result<Expr> {
     let expr = choice(b, operands, name, kind, position)?;
     coerce::check_comparable(&expr.ty, "an ordering", position).map(|()| expr)
 }

@@ -62,7 +62,8 @@ pub(super) fn item(b: &mut Binder<'_>, syntax: &FromItem) -> Result<Source> {
         FromItem::Subquery { query, alias, lateral } => {
             let name = alias.as_ref().map(|alias| &alias.name);
             let lock = b.scopes.current().locks.for_item(name);
-            let Projection { relation, columns, locks } = laterally(b, *lateral, |b| query::bind(b, query, lock))?.project(b)?;
+            let Projection { relation, columns, locks } =
+                laterally(b, *lateral, |b| query::bind(b, query, lock))?.project(b)?;
             let item = declare(b, Item::new(None, columns), alias.as_ref())?;
             Ok(Source { relation, items: vec![item], locks })
         }
@@ -85,7 +86,8 @@ pub(super) fn declare(b: &mut Binder<'_>, mut item: Item, alias: Option<&Alias>)
     if let Some(alias) = alias {
         let (available, given) = (item.star_columns().len(), alias.columns.len());
         if given > available {
-            let message = format!("table \"{}\" has {available} columns available but {given} columns specified", alias.name);
+            let message =
+                format!("table \"{}\" has {available} columns available but {given} columns specified", alias.name);
             return Err(Error::new(ErrorKind::InvalidColumnReference, message));
         }
         item.columns.iter_mut().zip(&alias.columns).for_each(|((name, _), alias)| *name = alias.clone());
@@ -103,7 +105,12 @@ pub(super) fn declare(b: &mut Binder<'_>, mut item: Item, alias: Option<&Alias>)
 }
 
 /// Binds a name in FROM: a common table, a view or a table.
-fn named(b: &mut Binder<'_>, name: &QualifiedName, alias: Option<&Alias>, sample: Option<&tree::TableSample>) -> Result<Source> {
+fn named(
+    b: &mut Binder<'_>,
+    name: &QualifiedName,
+    alias: Option<&Alias>,
+    sample: Option<&tree::TableSample>,
+) -> Result<Source> {
     let visible_name = alias.map_or(&name.name, |alias| &alias.name);
     let mut source = match with::reference(b, name)? {
         Some(source) => {
@@ -135,8 +142,17 @@ fn stored(b: &mut Binder<'_>, table: &Arc<Table>, access: usize, visible_name: &
     }
     let Some(definition) = &table.view else {
         let (scan, item) = scan(b, table, access);
-        let locks = lock.map(|lock| RowLock { table: Arc::clone(table), row_id: scan.row_id, strength: lock.strength, wait: lock.wait });
-        return Ok(Source { relation: Relation::Scan(Box::new(scan)), items: vec![item], locks: locks.into_iter().collect() });
+        let locks = lock.map(|lock| RowLock {
+            table: Arc::clone(table),
+            row_id: scan.row_id,
+            strength: lock.strength,
+            wait: lock.wait,
+        });
+        return Ok(Source {
+            relation: Relation::Scan(Box::new(scan)),
+            items: vec![item],
+            locks: locks.into_iter().collect(),
+        });
     };
     let enclosing = b.view.replace(Arc::clone(table));
     let projection = b.in_definition(|b| query::bind(b, definition, lock)?.project(b));

@@ -17,7 +17,8 @@ type Function<'a> = (Name, Expr, &'a [ColumnType]);
 
 pub(super) fn bind(b: &mut Binder<'_>, syntax: &FromFunctions) -> Result<Source> {
     // Functions can always read earlier items, with or without LATERAL.
-    let mut functions = from::laterally(b, true, |b| clause::within(b, Clause::FromFunction, |b| bind_calls(b, syntax)))?;
+    let mut functions =
+        from::laterally(b, true, |b| clause::within(b, Clause::FromFunction, |b| bind_calls(b, syntax)))?;
     if let Some(first) = syntax.column_types.first() {
         let message = match functions.as_mut_slice() {
             _ if syntax.ordinality => "WITH ORDINALITY cannot be used with a column definition list",
@@ -64,7 +65,11 @@ fn bind_calls<'a>(b: &mut Binder<'_>, syntax: &'a FromFunctions) -> Result<Vec<F
             tree::ExprKind::Call(call) if is_multiple_unnest(call) && definitions.is_empty() => {
                 for argument in &call.arguments {
                     let array = expr::bind(b, &argument.value)?;
-                    functions.push(("unnest".into(), call::apply(b, &call::plain("unnest", written.position), vec![array])?, &[]));
+                    functions.push((
+                        "unnest".into(),
+                        call::apply(b, &call::plain("unnest", written.position), vec![array])?,
+                        &[],
+                    ));
                 }
             }
             _ => {
@@ -80,7 +85,8 @@ fn bind_calls<'a>(b: &mut Binder<'_>, syntax: &'a FromFunctions) -> Result<Vec<F
 }
 
 fn is_multiple_unnest(call: &tree::FunctionCall) -> bool {
-    let is_plain = *call == tree::FunctionCall { arguments: call.arguments.clone(), ..call::plain("unnest", call.name.position) };
+    let is_plain =
+        *call == tree::FunctionCall { arguments: call.arguments.clone(), ..call::plain("unnest", call.name.position) };
     is_plain && call.arguments.len() > 1 && call.arguments.iter().all(|argument| argument.name.is_none())
 }
 
@@ -111,7 +117,9 @@ fn fields(b: &Binder<'_>, expr: &mut Expr, definitions: &[ColumnType]) -> Result
         }
         (true, None, []) => "a column definition list is required for functions returning \"record\"",
         (false, ..) => "a column definition list is only allowed for functions returning \"record\"",
-        (true, ..) if output_name(expr).is_some() => "a column definition list is redundant for a function with OUT parameters",
+        (true, ..) if output_name(expr).is_some() => {
+            "a column definition list is redundant for a function with OUT parameters"
+        }
         (true, ..) => {
             let fields = defined_fields(b, definitions)?;
             expr.ty = Type::record(Arc::new(RowType { fields: fields.clone() }));

@@ -33,7 +33,12 @@ impl GroupBy {
     }
 }
 
-pub(super) fn bind(b: &mut Binder<'_>, select: &tree::Select, targets: &mut Vec<Target>, visible: usize) -> Result<GroupBy> {
+pub(super) fn bind(
+    b: &mut Binder<'_>,
+    select: &tree::Select,
+    targets: &mut Vec<Target>,
+    visible: usize,
+) -> Result<GroupBy> {
     if select.group_by.is_empty() {
         return Ok(GroupBy(Vec::new()));
     }
@@ -108,7 +113,9 @@ impl Expander<'_, '_> {
         }
         let index = ordering::find_target(self.b, Clause::GroupBy, key, self.targets, self.visible)?;
         let expr = &self.targets[index].expr;
-        for (role, kind, what) in [(Role::Aggregate, ErrorKind::Grouping, "aggregate"), (Role::Window, ErrorKind::Windowing, "window")] {
+        for (role, kind, what) in
+            [(Role::Aggregate, ErrorKind::Grouping, "aggregate"), (Role::Window, ErrorKind::Windowing, "window")]
+        {
             if self.b.columns.is_read_by(expr, self.b.scopes.level(), role) {
                 return Err(error_at(expr.position, kind, format!("{what} functions are not allowed in GROUP BY")));
             }
@@ -166,6 +173,12 @@ impl Grouping {
             expr.kind = ExprKind::Column(*column);
             return Ok(());
         }
+        if let Some(column) = expr.as_column().filter(|column| !in_subquery && is_input(b, *column))
+            && let Some(definition) = &b.columns.info(column).definition
+        {
+            *expr = definition.clone();
+            return b.nested(1, |b| self.replace(b, expr, false));
+        }
         let (position, mut result) = (expr.position, Ok(()));
         match &mut expr.kind {
             ExprKind::Column(column) => *column = self.key_column(b, *column, position, in_subquery)?,
@@ -190,7 +203,13 @@ impl Grouping {
     }
 
     /// Returns the column that has the value of `column` after grouping.
-    fn key_column(&mut self, b: &mut Binder<'_>, column: ColumnId, position: Position, in_subquery: bool) -> Result<ColumnId> {
+    fn key_column(
+        &mut self,
+        b: &mut Binder<'_>,
+        column: ColumnId,
+        position: Position,
+        in_subquery: bool,
+    ) -> Result<ColumnId> {
         if !is_input(b, column) {
             return Ok(column);
         }
@@ -224,7 +243,10 @@ impl Grouping {
             .into_iter()
             .map(|(column, arguments)| Ok((column, arguments.iter().map(key_index).collect::<Result<_>>()?)))
             .collect::<Result<_>>()?;
-        Ok(Relation::Aggregate(input.into(), Box::new(Aggregate { keys: self.keys, sets: self.sets, calls, groupings })))
+        Ok(Relation::Aggregate(
+            input.into(),
+            Box::new(Aggregate { keys: self.keys, sets: self.sets, calls, groupings }),
+        ))
     }
 }
 

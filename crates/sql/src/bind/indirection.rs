@@ -17,12 +17,16 @@ pub(super) fn is_subscript(step: &PathStep) -> bool {
 pub(super) fn bind(b: &mut Binder<'_>, base: &tree::Expr, path: &[PathStep], position: Position) -> Result<Expr> {
     let base = expr::bind(b, base)?;
     b.nested(path.len(), |b| {
-        path.chunk_by(|first, second| is_subscript(first) && is_subscript(second)).try_fold(base, |base, steps| match steps {
-            [PathStep::Field(name)] => select_field(b, base, name, position),
-            [PathStep::Star] => Err(error_at(position, ErrorKind::NotSupported, "row expansion via \"*\" is not supported here")),
-            _ => {
-                let (subscripts, ty) = subscripts(b, &base.ty, steps, position)?;
-                Ok(Expr::new(ExprKind::Subscript(Box::new(base), subscripts), ty, position))
+        path.chunk_by(|first, second| is_subscript(first) && is_subscript(second)).try_fold(base, |base, steps| {
+            match steps {
+                [PathStep::Field(name)] => select_field(b, base, name, position),
+                [PathStep::Star] => {
+                    Err(error_at(position, ErrorKind::NotSupported, "row expansion via \"*\" is not supported here"))
+                }
+                _ => {
+                    let (subscripts, ty) = subscripts(b, &base.ty, steps, position)?;
+                    Ok(Expr::new(ExprKind::Subscript(Box::new(base), subscripts), ty, position))
+                }
             }
         })
     })
@@ -77,12 +81,19 @@ pub(super) fn all_fields(b: &mut Binder<'_>, record: &Expr) -> Result<Vec<Target
         TypeId::RECORD => Error::new(ErrorKind::WrongObjectType, "record type has not been registered"),
         other => Error::new(ErrorKind::WrongObjectType, format!("type {other} is not composite")),
     })?;
-    let target = |(index, named): (usize, &Field)| Ok(Target { name: named.name.clone(), expr: field(b.duplicate(record)?, index) });
+    let target = |(index, named): (usize, &Field)| {
+        Ok(Target { name: named.name.clone(), expr: field(b.duplicate(record)?, index) })
+    };
     fields.iter().enumerate().map(target).collect()
 }
 
 /// Binds the subscripts of a value of type `base`, and returns them with the type of the selected part.
-pub(super) fn subscripts(b: &mut Binder<'_>, base: &Type, steps: &[PathStep], position: Position) -> Result<(Subscripts, Type)> {
+pub(super) fn subscripts(
+    b: &mut Binder<'_>,
+    base: &Type,
+    steps: &[PathStep],
+    position: Position,
+) -> Result<(Subscripts, Type)> {
     if base.id == TypeId::JSONB {
         let path = steps.iter().map(|step| jsonb_step(b, step, position)).collect::<Result<_>>()?;
         return Ok((Subscripts::Element(path), base.clone()));
@@ -92,7 +103,8 @@ pub(super) fn subscripts(b: &mut Binder<'_>, base: &Type, steps: &[PathStep], po
         error_at(position, ErrorKind::DatatypeMismatch, message)
     })?;
     if steps.len() > MAX_DIMENSIONS {
-        let message = format!("number of array dimensions ({}) exceeds the maximum allowed ({MAX_DIMENSIONS})", steps.len());
+        let message =
+            format!("number of array dimensions ({}) exceeds the maximum allowed ({MAX_DIMENSIONS})", steps.len());
         return Err(Error::new(ErrorKind::ProgramLimit, message));
     }
     let mut bounds = Vec::with_capacity(steps.len());

@@ -9,7 +9,9 @@ use super::target_table::TargetTable;
 use super::{from, set_calls};
 use crate::algebra::{Action, ColumnDefault, ConflictUpdate, Expr, OnConflict, Relation};
 use crate::catalog::TypeId;
-use crate::syntax::tree::{self, ConflictAction, ConflictTarget, Identifier, Overriding, Position, QueryBody, TargetColumn};
+use crate::syntax::tree::{
+    self, ConflictAction, ConflictTarget, Identifier, Overriding, Position, QueryBody, TargetColumn,
+};
 use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result};
 use std::borrow::Cow;
@@ -60,12 +62,17 @@ fn from_query(b: &mut Binder<'_>, list: &ColumnList<'_>, source: &tree::Query) -
     // An untyped literal takes the type of its column.
     for (target, (written, index)) in output.targets.iter_mut().zip(&list.columns) {
         if target.expr.ty.id == TypeId::UNKNOWN {
-            target.expr = assign::to_part(b, written, &list.table.table.columns[*index], std::mem::take(&mut target.expr))?;
+            target.expr =
+                assign::to_part(b, written, &list.table.table.columns[*index], std::mem::take(&mut target.expr))?;
         }
     }
     let positions: Vec<Position> = output.targets.iter().map(|target| target.expr.position).collect();
     let projection = output.project(b)?;
-    let values = projection.columns.iter().zip(positions).map(|((_, column), position)| Some(b.columns.reference(*column, position)));
+    let values = projection
+        .columns
+        .iter()
+        .zip(positions)
+        .map(|((_, column), position)| Some(b.columns.reference(*column, position)));
     Ok((projection.relation, list.complete_row(b, values.collect(), false)?))
 }
 
@@ -107,7 +114,11 @@ impl<'a> ColumnList<'a> {
             return Err(error_at(position, ErrorKind::Syntax, "INSERT has more expressions than target columns"));
         }
         if let Some((missing, _)) = self.columns.get(values.len()).filter(|_| self.explicit && !all_defaults) {
-            return Err(error_at(missing.name.position, ErrorKind::Syntax, "INSERT has more target columns than expressions"));
+            return Err(error_at(
+                missing.name.position,
+                ErrorKind::Syntax,
+                "INSERT has more target columns than expressions",
+            ));
         }
         let given = self.columns[..values.len()].iter().map(|(_, index)| *index);
         b.accesses[self.table.access].insert.get_or_insert_default().extend(given);
@@ -129,7 +140,10 @@ impl<'a> ColumnList<'a> {
                 _ => Some(value),
             };
         }
-        row.into_iter().enumerate().map(|(index, value)| value.map_or_else(|| self.table.default_value(b, index), Ok)).collect()
+        row.into_iter()
+            .enumerate()
+            .map(|(index, value)| value.map_or_else(|| self.table.default_value(b, index), Ok))
+            .collect()
     }
 }
 
@@ -142,7 +156,9 @@ fn bind_on_conflict(b: &mut Binder<'_>, table: &TargetTable, clause: &tree::OnCo
         (None, ConflictAction::Nothing) => (0..table.table.unique_keys.len()).collect(),
         (None, ConflictAction::Update { .. }) => {
             let message = "ON CONFLICT DO UPDATE requires inference specification or constraint name";
-            return Err(error_at(clause.position, ErrorKind::Syntax, message).hint("For example, ON CONFLICT (column_name)."));
+            return Err(
+                error_at(clause.position, ErrorKind::Syntax, message).hint("For example, ON CONFLICT (column_name).")
+            );
         }
     };
     let ConflictAction::Update { assignments, filter } = &clause.action else {
@@ -150,7 +166,12 @@ fn bind_on_conflict(b: &mut Binder<'_>, table: &TargetTable, clause: &tree::OnCo
     };
     let excluded = from::new_row(b, &table.table);
     // An unqualified column is that of the stored row. PostgreSQL reports it as ambiguous, but released programs use it.
-    let item = Item { name: Some("excluded".into()), table: None, unqualified: false, ..from::table_item(b, &table.table, Some(table.access), &excluded) };
+    let item = Item {
+        name: Some("excluded".into()),
+        table: None,
+        unqualified: false,
+        ..from::table_item(b, &table.table, Some(table.access), &excluded)
+    };
     let item = from::declare(b, item, None)?;
     b.scopes.current().items.push(item);
     let assignments = assign::assignments(b, table, assignments, &existing)?;
@@ -159,7 +180,12 @@ fn bind_on_conflict(b: &mut Binder<'_>, table: &TargetTable, clause: &tree::OnCo
 }
 
 /// Returns the unique keys that the target of ON CONFLICT matches.
-fn conflict_keys(b: &mut Binder<'_>, table: &TargetTable, target: &ConflictTarget, position: Position) -> Result<Vec<usize>> {
+fn conflict_keys(
+    b: &mut Binder<'_>,
+    table: &TargetTable,
+    target: &ConflictTarget,
+    position: Position,
+) -> Result<Vec<usize>> {
     let keys = table.table.unique_keys.iter().enumerate();
     let (elements, filter) = match target {
         ConflictTarget::Index { elements, filter } => (elements, filter),

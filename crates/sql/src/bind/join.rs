@@ -17,7 +17,8 @@ use std::mem;
 type Columns = Vec<(Name, ColumnId)>;
 
 pub(super) fn bind(b: &mut Binder<'_>, join: &tree::Join) -> Result<Source> {
-    let nullable = [matches!(join.kind, JoinKind::Right | JoinKind::Full), matches!(join.kind, JoinKind::Left | JoinKind::Full)];
+    let nullable =
+        [matches!(join.kind, JoinKind::Right | JoinKind::Full), matches!(join.kind, JoinKind::Left | JoinKind::Full)];
     let mut left = side(b, &join.left, nullable[0])?;
     let visibility = if nullable[0] { Visibility::ForbiddenLateral } else { Visibility::Lateral };
     let items = &mut b.scopes.current().items;
@@ -27,7 +28,8 @@ pub(super) fn bind(b: &mut Binder<'_>, join: &tree::Join) -> Result<Source> {
     let mut items = b.scopes.current().items.split_off(earlier);
     scope::check_distinct_names(&items, &right.items)?;
 
-    let mut inputs = [&items, &right.items].map(|items| items.last().map(|item| item.star_columns().to_vec()).unwrap_or_default());
+    let mut inputs =
+        [&items, &right.items].map(|items| items.last().map(|item| item.star_columns().to_vec()).unwrap_or_default());
     items.append(&mut right.items);
     items.iter_mut().for_each(|item| item.visibility = Visibility::Everywhere);
     let mut using = Using::default();
@@ -122,12 +124,15 @@ impl Using {
             let merged = merge(b, kind, pair.clone()).map_err(Error::without_position)?;
             let column = merged.as_column().unwrap_or_else(|| {
                 let column = b.new_column(merged.ty.clone());
-                b.columns.info_mut(column).label = Some(("unnamed_join".into(), name.clone()));
+                let info = b.columns.info_mut(column);
+                (info.label, info.definition) = (Some(("unnamed_join".into(), name.clone())), Some(merged.clone()));
                 self.computed.push((column, merged));
                 column
             });
             self.columns.push((name.clone(), column));
-            conditions.push(operator::apply(b, &operator::named("=", position), pair.into()).map_err(Error::without_position)?);
+            conditions.push(
+                operator::apply(b, &operator::named("=", position), pair.into()).map_err(Error::without_position)?,
+            );
         }
         Ok(Expr::conjunction(conditions))
     }

@@ -75,7 +75,8 @@ impl LockRequests {
     /// Checks that every name after OF is an item of FROM.
     pub fn check_names(&self) -> Result<()> {
         self.named.iter().find(|(.., found)| !found).map_or(Ok(()), |(table, request, _)| {
-            let message = format!("relation \"{}\" in {} clause not found in FROM clause", table.name, name(request.strength));
+            let message =
+                format!("relation \"{}\" in {} clause not found in FROM clause", table.name, name(request.strength));
             Err(error_at(table.position, ErrorKind::UndefinedTable, message))
         })
     }

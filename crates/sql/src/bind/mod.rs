@@ -128,7 +128,8 @@ impl Context<'_> {
         bind: impl FnOnce(&mut Binder<'_>) -> Result<Output>,
     ) -> Result<Plan> {
         let mut b = Binder::new(self.schema, self.settings, parameters);
-        let result = bind(&mut b).and_then(|output| output.project(&mut b)).map_err(|error| self.locate(error))?;
+        let mut result = bind(&mut b).and_then(|output| output.project(&mut b)).map_err(|error| self.locate(error))?;
+        algebra::remove_unused_columns(&mut result.relation);
         let output = result.columns.iter().map(|(name, column)| OutputColumn {
             name: name.clone(),
             ty: b.columns.info(*column).ty.clone(),

@@ -29,9 +29,11 @@ pub(super) fn resolve(b: &Binder<'_>, name: &QualifiedName, operands: &[Type]) -
         let mut words: Vec<String> = operands.iter().map(|ty| ty.id.to_string()).collect();
         words.insert(operands.len() - 1, type_name::dotted(&name.qualifiers, &name.name));
         let (kind, problem, hint) = match failure {
-            Failure::NoMatch => {
-                (ErrorKind::UndefinedFunction, "does not exist", "No operator matches the given name and argument types.")
-            }
+            Failure::NoMatch => (
+                ErrorKind::UndefinedFunction,
+                "does not exist",
+                "No operator matches the given name and argument types.",
+            ),
             Failure::Ambiguous => {
                 (ErrorKind::AmbiguousFunction, "is not unique", "Could not choose a best candidate operator.")
             }
@@ -74,8 +76,9 @@ pub(super) fn predicate(
 /// Binds `left operator ANY (array)` or `ALL (array)`.
 pub(super) fn over_array(b: &mut Binder<'_>, name: &QualifiedName, left: Expr, array: Expr, all: bool) -> Result<Expr> {
     let position = name.position;
-    let invalid =
-        |requirement| error_at(position, ErrorKind::WrongObjectType, format!("op ANY/ALL (array) requires {requirement}"));
+    let invalid = |requirement| {
+        error_at(position, ErrorKind::WrongObjectType, format!("op ANY/ALL (array) requires {requirement}"))
+    };
     let element = match array.ty.id {
         TypeId::UNKNOWN => TypeId::UNKNOWN.into(),
         _ => coerce::element_type(&array.ty).ok_or_else(|| invalid("array on right side"))?,

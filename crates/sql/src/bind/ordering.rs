@@ -42,7 +42,9 @@ fn result_column(b: &Binder<'_>, clause: Clause, key: &tree::Expr, targets: &[Ta
             let name = &names[0];
             // GROUP BY prefers an input column to a result column of the same name.
             if clause == Clause::GroupBy
-                && b.scopes.column(name, key.position)?.is_some_and(|column| b.columns.info(column).level == b.scopes.level())
+                && b.scopes
+                    .column(name, key.position)?
+                    .is_some_and(|column| b.columns.info(column).level == b.scopes.level())
             {
                 return Ok(None);
             }
@@ -55,7 +57,10 @@ fn result_column(b: &Binder<'_>, clause: Clause, key: &tree::Expr, targets: &[Ta
         }
         Syntax::Literal(Literal::Integer(number)) => match usize::try_from(*number) {
             Ok(number) if (1..=targets.len()).contains(&number) => Ok(Some(number - 1)),
-            _ => error(ErrorKind::InvalidColumnReference, format!("{} position {number} is not in select list", clause.name())),
+            _ => error(
+                ErrorKind::InvalidColumnReference,
+                format!("{} position {number} is not in select list", clause.name()),
+            ),
         },
         Syntax::Literal(_) => error(ErrorKind::Syntax, format!("non-integer constant in {}", clause.name())),
         _ => Ok(None),
@@ -82,7 +87,12 @@ pub(super) fn order(b: &mut Binder<'_>, key: &tree::SortKey, expr: &mut Expr) ->
 }
 
 /// Binds an expression that must have the same value for all rows of the current query.
-pub(super) fn without_variables(b: &mut Binder<'_>, clause: Clause, syntax: &tree::Expr, construct: &str) -> Result<Expr> {
+pub(super) fn without_variables(
+    b: &mut Binder<'_>,
+    clause: Clause,
+    syntax: &tree::Expr,
+    construct: &str,
+) -> Result<Expr> {
     let expr = clause::bind_in(b, clause, syntax)?;
     if b.columns.is_read_by(&expr, b.scopes.level(), super::binder::Role::Input) {
         let message = format!("argument of {construct} must not contain variables");
@@ -126,7 +136,9 @@ impl Ordering {
             coerce::to_required(b, expr, TypeId::INT8, clause.name()).map(Some)
         };
         let (offset, count) = (count(Clause::Offset, &query.offset)?, count(Clause::Limit, &query.limit)?);
-        if let Some(limit) = query.limit.as_ref().filter(|limit| query.with_ties && limit.kind == Syntax::Literal(Literal::Null)) {
+        if let Some(limit) =
+            query.limit.as_ref().filter(|limit| query.with_ties && limit.kind == Syntax::Literal(Literal::Null))
+        {
             let message = "row count cannot be null in FETCH FIRST ... WITH TIES clause";
             return Err(error_at(limit.position, ErrorKind::InvalidLimit, message));
         }
@@ -136,11 +148,18 @@ impl Ordering {
 
     /// Adds the operators. Only the keys are computed below them, so the other targets are evaluated in the final order
     /// and only for the rows that are returned.
-    pub fn apply(self, b: &mut Binder<'_>, relation: Relation, mut targets: Vec<Target>, mut locks: Vec<RowLock>) -> Output {
+    pub fn apply(
+        self,
+        b: &mut Binder<'_>,
+        relation: Relation,
+        mut targets: Vec<Target>,
+        mut locks: Vec<RowLock>,
+    ) -> Output {
         let keys = self.sort.iter().map(|(index, _)| *index).chain(self.distinct.iter().flatten().copied());
         let (mut relation, columns) = compute(b, relation, &mut targets, keys);
         if !self.sort.is_empty() {
-            let keys = self.sort.iter().map(|(index, order)| SortKey { expr: targets[*index].expr.clone(), order: *order });
+            let keys =
+                self.sort.iter().map(|(index, order)| SortKey { expr: targets[*index].expr.clone(), order: *order });
             relation = Relation::Sort(relation.into(), keys.collect());
         }
         if let Some(keys) = &self.distinct {
@@ -156,7 +175,8 @@ impl Ordering {
         }
         if self.offset.is_some() || self.count.is_some() {
             let ties = self.sort.iter().filter(|_| self.with_ties).map(|(index, _)| columns[index]).collect();
-            relation = Relation::Limit(relation.into(), Box::new(Limit { offset: self.offset, count: self.count, ties }));
+            relation =
+                Relation::Limit(relation.into(), Box::new(Limit { offset: self.offset, count: self.count, ties }));
         }
         targets.truncate(self.visible);
         Output { locks, ..Output::new(relation, targets) }
@@ -199,7 +219,10 @@ fn distinct_keys(
     }
     if on.is_empty() {
         if let Some((extra, _)) = sort.iter().find(|(index, _)| *index >= visible) {
-            return mismatch(targets[*extra].expr.position, "for SELECT DISTINCT, ORDER BY expressions must appear in select list");
+            return mismatch(
+                targets[*extra].expr.position,
+                "for SELECT DISTINCT, ORDER BY expressions must appear in select list",
+            );
         }
         keys.extend(0..visible);
     } else if let Some(first_other) = sort.iter().position(|(index, _)| !keys.contains(index))

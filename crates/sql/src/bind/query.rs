@@ -79,7 +79,10 @@ pub(super) fn bind(b: &mut Binder<'_>, query: &tree::Query, lock: Option<LockReq
             QueryBody::Select(select) => select::bind(b, query, select)?,
             QueryBody::Values(rows) => {
                 if let Some(clause) = query.locking.first() {
-                    return Err(Error::unsupported(format!("{} cannot be applied to VALUES", locking::name(clause.strength))));
+                    return Err(Error::unsupported(format!(
+                        "{} cannot be applied to VALUES",
+                        locking::name(clause.strength)
+                    )));
                 }
                 let (relation, columns) = values(b, rows)?;
                 order(b, query, relation, Item::new(Some("*VALUES*".into()), columns))?
@@ -103,8 +106,12 @@ fn order(b: &mut Binder<'_>, query: &tree::Query, relation: Relation, item: Item
     let scope = b.scopes.current();
     let is_plain = scope.aggregates.is_empty() && scope.windows.is_empty() && scope.set_calls.uses() == 0;
     if let Some(extra) = targets.get(visible).filter(|_| !is_plain || !matches!(query.body, QueryBody::Values(_))) {
-        return Err(error_at(extra.expr.position, ErrorKind::NotSupported, "invalid UNION/INTERSECT/EXCEPT ORDER BY clause")
-            .detail("Only result column names can be used, not expressions or functions."));
+        return Err(error_at(
+            extra.expr.position,
+            ErrorKind::NotSupported,
+            "invalid UNION/INTERSECT/EXCEPT ORDER BY clause",
+        )
+        .detail("Only result column names can be used, not expressions or functions."));
     }
     Ok(ordering.apply(b, relation, targets, Vec::new()))
 }

@@ -13,7 +13,11 @@ use crate::types::{Field, NO_MODIFIER};
 use atoll_model::{ErrorKind, Result};
 
 /// Runs `bind` for a construct that must not contain a recursive reference, if `construct` names one.
-pub(super) fn behind_barrier<T>(b: &mut Binder<'_>, construct: Option<&'static str>, bind: impl FnOnce(&mut Binder<'_>) -> T) -> T {
+pub(super) fn behind_barrier<T>(
+    b: &mut Binder<'_>,
+    construct: Option<&'static str>,
+    bind: impl FnOnce(&mut Binder<'_>) -> T,
+) -> T {
     let outer = b.scopes.current().recursion_barrier;
     b.scopes.current().recursion_barrier = construct.or(outer);
     let result = bind(b);
@@ -66,7 +70,8 @@ pub(super) fn bind(b: &mut Binder<'_>, table: &tree::CommonTable, entry: usize) 
 /// Returns the query of a recursive table, whether it is UNION ALL, and its two terms.
 fn split(table: &tree::CommonTable) -> Result<(&tree::Query, bool, &tree::Query, &tree::Query)> {
     let tree::Identifier { name, position } = &table.name;
-    let invalid = |problem| error_at(*position, ErrorKind::InvalidRecursion, format!("recursive query \"{name}\" {problem}"));
+    let invalid =
+        |problem| error_at(*position, ErrorKind::InvalidRecursion, format!("recursive query \"{name}\" {problem}"));
     let Dml::Query(query) = &table.statement else {
         return Err(invalid("must not contain data-modifying statements"));
     };

@@ -12,7 +12,8 @@ use atoll_model::{Error, ErrorKind, Result};
 /// Binds `a`, `t.a`, `schema.t.a` or `database.schema.t.a`.
 pub(super) fn column(b: &mut Binder<'_>, names: &[Name], position: Position) -> Result<Expr> {
     let (name, qualifiers) = names.split_last().ok_or_else(|| Error::internal("a column reference is empty"))?;
-    let missing = |name: String| error_at(position, ErrorKind::UndefinedColumn, format!("column {name} does not exist"));
+    let missing =
+        |name: String| error_at(position, ErrorKind::UndefinedColumn, format!("column {name} does not exist"));
     let Some(table) = qualifiers.last() else {
         if let Some(column) = b.scopes.column(name, position)? {
             return Ok(b.read(column, position));
@@ -64,7 +65,8 @@ pub(super) fn unless_null(guard: Expr, value: Expr) -> Expr {
 pub(super) fn star(b: &mut Binder<'_>, qualifiers: &[Name], position: Position) -> Result<Vec<Target>> {
     let columns = if qualifiers.is_empty() {
         let items = &b.scopes.current().items;
-        let mut visible = items.iter().filter(|item| item.unqualified && item.visibility == Visibility::Everywhere).peekable();
+        let mut visible =
+            items.iter().filter(|item| item.unqualified && item.visibility == Visibility::Everywhere).peekable();
         if visible.peek().is_none() {
             return Err(error_at(position, ErrorKind::Syntax, "SELECT * with no tables specified is not valid"));
         }

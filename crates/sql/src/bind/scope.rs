@@ -46,7 +46,16 @@ pub(super) enum Visibility {
 impl Item {
     pub fn new(name: Option<Name>, columns: Vec<(Name, ColumnId)>) -> Self {
         let visibility = Visibility::Everywhere;
-        Item { name, table: None, columns, hidden_columns: 0, unqualified: true, visibility, presence: None, scalar: false }
+        Item {
+            name,
+            table: None,
+            columns,
+            hidden_columns: 0,
+            unqualified: true,
+            visibility,
+            presence: None,
+            scalar: false,
+        }
     }
 
     /// Returns the columns that `*` stands for.
@@ -82,7 +91,10 @@ pub(super) fn check_distinct_names(first: &[Item], second: &[Item]) -> Result<()
             _ => true,
         };
         if first.iter().any(conflicts) {
-            return Err(Error::new(ErrorKind::DuplicateAlias, format!("table name \"{name}\" specified more than once")));
+            return Err(Error::new(
+                ErrorKind::DuplicateAlias,
+                format!("table name \"{name}\" specified more than once"),
+            ));
         }
     }
     Ok(())

@@ -43,12 +43,15 @@ impl Tracking {
         }
         if let Some(clause) = &table.cycle {
             let mut marks = match &clause.marks {
-                Some((mark, default)) => [clause::bind_in(b, Clause::Default, mark)?, clause::bind_in(b, Clause::Default, default)?],
+                Some((mark, default)) => {
+                    [clause::bind_in(b, Clause::Default, mark)?, clause::bind_in(b, Clause::Default, default)?]
+                }
                 None => [true, false].map(|mark| Expr::constant(mark, TypeId::BOOL)),
             };
             let ty = coerce::unify(b, &mut marks.each_mut(), "CYCLE")?;
             coerce::check_comparable(&ty, "an equality", clause.position)?;
-            tracking.cycle = Some(Cycle { keys: key_indexes(&clause.columns, fields, "cycle", clause.position)?, marks });
+            tracking.cycle =
+                Some(Cycle { keys: key_indexes(&clause.columns, fields, "cycle", clause.position)?, marks });
             tracking.names.extend([clause.mark_column.clone(), clause.path_column.clone()]);
         }
         for (index, name) in tracking.names.iter().enumerate() {
@@ -82,7 +85,10 @@ impl Tracking {
         }
         let mut step = step.clone();
         let QueryBody::Select(select) = &mut step.body else {
-            return Err(Error::new(ErrorKind::Syntax, "with a SEARCH or CYCLE clause, the right side of the UNION must be a SELECT"));
+            return Err(Error::new(
+                ErrorKind::Syntax,
+                "with a SEARCH or CYCLE clause, the right side of the UNION must be a SELECT",
+            ));
         };
         let name = &table.name.name;
         let alias = find_alias(&select.from, name).ok_or_else(|| {
@@ -115,13 +121,16 @@ impl Tracking {
                 operator::apply(b, &symbol("||"), vec![sequence, path_of(key_row(None, &search.keys, &step)?)?])?
             });
         }
-        if let (Some(Cycle { keys, marks: [mark, default] }), Some(old_mark), Some(path)) = (&self.cycle, previous.next(), previous.next()) {
+        if let (Some(Cycle { keys, marks: [mark, default] }), Some(old_mark), Some(path)) =
+            (&self.cycle, previous.next(), previous.next())
+        {
             let row = key_row(None, keys, &step)?;
             let is_repeated = operator::over_array(b, &symbol("="), row.clone(), path.clone(), false)?;
             let choice = ExprKind::Case(vec![(is_repeated, mark.clone())], Box::new(default.clone()));
             values.push(Expr::new(choice, mark.ty.clone(), Position::default()));
             values.push(operator::apply(b, &symbol("||"), vec![path, path_of(row)?])?);
-            step.relation = step.relation.filter(Some(operator::apply(b, &symbol("<>"), vec![old_mark, mark.clone()])?));
+            step.relation =
+                step.relation.filter(Some(operator::apply(b, &symbol("<>"), vec![old_mark, mark.clone()])?));
         }
         step.targets.extend(self.names.iter().cloned().zip(values).map(|(name, expr)| Target { name, expr }));
         Ok(step)

@@ -27,7 +27,11 @@ impl Rows {
     fn project(b: &mut Binder<'_>, query: &tree::Query, position: Position, adjust: fn(&mut Output)) -> Result<Rows> {
         let clause = b.scopes.current().clause;
         if !clause.allows_subqueries() {
-            return Err(error_at(position, ErrorKind::NotSupported, format!("cannot use subquery in {}", clause.name())));
+            return Err(error_at(
+                position,
+                ErrorKind::NotSupported,
+                format!("cannot use subquery in {}", clause.name()),
+            ));
         }
         let projection = super::recursion::behind_barrier(b, Some("a subquery"), |b| {
             let mut output = query::bind(b, query, None)?;
@@ -52,7 +56,14 @@ impl Rows {
         comparison::rows(b, operator, fields, std::mem::take(&mut self.columns))
     }
 
-    fn finish(self, b: &mut Binder<'_>, kind: SubqueryKind, value: Expr, ty: Type, syntax: Option<&tree::Expr>) -> Expr {
+    fn finish(
+        self,
+        b: &mut Binder<'_>,
+        kind: SubqueryKind,
+        value: Expr,
+        ty: Type,
+        syntax: Option<&tree::Expr>,
+    ) -> Expr {
         let outer_columns = outer_columns(b, &self.relation);
         let correlated = !outer_columns.is_empty() || reads_correlated_table(&self.relation);
         let syntax = syntax.filter(|_| b.scopes.current().matches_expressions);
@@ -112,7 +123,8 @@ pub(super) fn scalar(b: &mut Binder<'_>, syntax: &tree::Expr, query: &tree::Quer
 pub(super) fn array(b: &mut Binder<'_>, syntax: &tree::Expr, query: &tree::Query) -> Result<Expr> {
     let mut rows = Rows::bind(b, query, syntax.position)?;
     let value = rows.only_column()?;
-    let ty = if value.ty.id.element().is_some() { value.ty.clone() } else { coerce::array_type(&value.ty, rows.position)? };
+    let ty =
+        if value.ty.id.element().is_some() { value.ty.clone() } else { coerce::array_type(&value.ty, rows.position)? };
     Ok(rows.finish(b, SubqueryKind::Array, value, ty, Some(syntax)))
 }
 
@@ -133,7 +145,12 @@ pub(super) fn quantified(
 }
 
 /// Binds `(fields) operator (query)`.
-pub(super) fn compare_row(b: &mut Binder<'_>, operator: &QualifiedName, fields: Vec<Expr>, query: &tree::Query) -> Result<Expr> {
+pub(super) fn compare_row(
+    b: &mut Binder<'_>,
+    operator: &QualifiedName,
+    fields: Vec<Expr>,
+    query: &tree::Query,
+) -> Result<Expr> {
     let mut rows = Rows::bind(b, query, operator.position)?;
     let condition = rows.compare(b, operator, fields)?;
     Ok(rows.finish(b, SubqueryKind::Single, condition, TypeId::BOOL.into(), None))

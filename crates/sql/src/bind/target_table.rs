@@ -56,10 +56,11 @@ impl TargetTable {
     pub fn default_value(&self, b: &mut Binder<'_>, index: usize) -> Result<Expr> {
         let column = &self.table.columns[index];
         match &column.default {
-            Some(ColumnDefault::Expression(syntax) | ColumnDefault::Identity { next_value: syntax, .. }) => b.in_definition(|b| {
-                let value = clause::bind_in(b, Clause::Default, syntax)?;
-                assign::to_column(b, value, &column.name, &column.ty)
-            }),
+            Some(ColumnDefault::Expression(syntax) | ColumnDefault::Identity { next_value: syntax, .. }) => b
+                .in_definition(|b| {
+                    let value = clause::bind_in(b, Clause::Default, syntax)?;
+                    assign::to_column(b, value, &column.name, &column.ty)
+                }),
             Some(ColumnDefault::Generated(_)) | None => Ok(Expr::constant(Datum::Null, column.ty.clone())),
         }
     }
@@ -79,7 +80,8 @@ impl TargetTable {
                     }
                 }
                 for (name, syntax) in &table.checks {
-                    checks.extend(clause::condition(b, Clause::Check, Some(syntax))?.map(|check| (name.clone(), check)));
+                    checks
+                        .extend(clause::condition(b, Clause::Check, Some(syntax))?.map(|check| (name.clone(), check)));
                 }
                 Ok(())
             })?;
@@ -90,7 +92,13 @@ impl TargetTable {
 
     /// Completes a statement with RETURNING, in which the table stands for the changed row. The other items of the
     /// current query stay visible. The table's own item must be the first, if it is there.
-    pub fn returning(&self, b: &mut Binder<'_>, input: Relation, modify: Modify, list: &[tree::Target]) -> Result<Output> {
+    pub fn returning(
+        &self,
+        b: &mut Binder<'_>,
+        input: Relation,
+        modify: Modify,
+        list: &[tree::Target],
+    ) -> Result<Output> {
         let item = self.item(b, &modify.new_row)?;
         let items = &mut b.scopes.current().items;
         items.splice(..items.len().min(1), [item]);

@@ -6,7 +6,8 @@ use super::binder::{Binder, Role, error_at};
 use super::clause::{self, Clause};
 use super::{coerce, ordering};
 use crate::algebra::{
-    Expr, Frame, FrameBound, FrameExclusion, FrameOffset, FrameUnit, FunctionCall, Relation, SortKey, Window, WindowCall,
+    Expr, Frame, FrameBound, FrameExclusion, FrameOffset, FrameUnit, FunctionCall, Relation, SortKey, Window,
+    WindowCall,
 };
 use crate::catalog::{self, Function, FunctionKind, TypeId};
 use crate::syntax::tree::{self, Identifier, Name, Over, Position};
@@ -50,7 +51,11 @@ impl Windows {
 pub(super) fn declare(b: &mut Binder<'_>, windows: &[(Identifier, tree::Window)]) -> Result<()> {
     for (Identifier { name, position }, window) in windows {
         if b.scopes.current().windows.named(name, *position).is_ok() {
-            return Err(error_at(window.position, ErrorKind::Windowing, format!("window \"{name}\" is already defined")));
+            return Err(error_at(
+                window.position,
+                ErrorKind::Windowing,
+                format!("window \"{name}\" is already defined"),
+            ));
         }
         let definition = define(b, window)?;
         b.scopes.current().windows.named.push((name.clone(), definition));
@@ -64,7 +69,10 @@ fn define(b: &mut Binder<'_>, window: &tree::Window) -> Result<Definition> {
         definition = b.scopes.current().windows.named(name, window.position)?;
         let conflicts = [
             (!window.partition_by.is_empty(), format!("cannot override PARTITION BY clause of window \"{name}\"")),
-            (!window.order_by.is_empty() && !definition.order_by.is_empty(), format!("cannot override ORDER BY clause of window \"{name}\"")),
+            (
+                !window.order_by.is_empty() && !definition.order_by.is_empty(),
+                format!("cannot override ORDER BY clause of window \"{name}\""),
+            ),
             (definition.frame.is_some(), format!("cannot copy window \"{name}\" because it has a frame clause")),
         ];
         if let Some((_, message)) = conflicts.into_iter().find(|(conflict, _)| *conflict) {
@@ -88,7 +96,12 @@ fn define(b: &mut Binder<'_>, window: &tree::Window) -> Result<Definition> {
     Ok(definition)
 }
 
-fn bind_frame(b: &mut Binder<'_>, frame: &Frame<tree::Expr>, order_by: &[SortKey], position: Position) -> Result<Frame<FrameOffset>> {
+fn bind_frame(
+    b: &mut Binder<'_>,
+    frame: &Frame<tree::Expr>,
+    order_by: &[SortKey],
+    position: Position,
+) -> Result<Frame<FrameOffset>> {
     if frame.unit == FrameUnit::Groups && order_by.is_empty() {
         return Err(error_at(position, ErrorKind::Windowing, "GROUPS mode requires an ORDER BY clause"));
     }
@@ -122,15 +135,18 @@ fn range_offset(b: &mut Binder<'_>, syntax: &tree::Expr, key: TypeId) -> Result<
     let given = distance.ty.id;
     let distance_type = |function: &Function| function.arguments[2];
     let overloads = catalog::functions_named("in_range").iter().copied();
-    let usable: Vec<&Function> =
-        overloads.filter(|function| function.arguments[0] == key && coerce::is_implicit(given, distance_type(function))).collect();
+    let usable: Vec<&Function> = overloads
+        .filter(|function| function.arguments[0] == key && coerce::is_implicit(given, distance_type(function)))
+        .collect();
     let preferred = if given == TypeId::UNKNOWN { key } else { given };
     let function = match usable.as_slice() {
         [only] => Some(only),
         several => several.iter().find(|function| distance_type(function) == preferred),
     };
     let function = *function.ok_or_else(|| {
-        let message = format!("RANGE with offset PRECEDING/FOLLOWING is not supported for column type {key} and offset type {given}");
+        let message = format!(
+            "RANGE with offset PRECEDING/FOLLOWING is not supported for column type {key} and offset type {given}"
+        );
         error_at(syntax.position, ErrorKind::NotSupported, message)
     })?;
     let distance = coerce::to_required(b, distance, distance_type(function), "RANGE")?;

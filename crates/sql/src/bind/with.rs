@@ -27,9 +27,17 @@ pub(super) enum State {
     /// The non-recursive term of the table's own definition is being bound.
     InInitialTerm,
     /// The recursive term is being bound, which reads the previous iteration under `id`. The last `hidden` columns are those of SEARCH and CYCLE.
-    InRecursiveTerm { id: CommonTableId, fields: Vec<Field>, hidden: usize, referenced: bool },
+    InRecursiveTerm {
+        id: CommonTableId,
+        fields: Vec<Field>,
+        hidden: usize,
+        referenced: bool,
+    },
     /// `fields` is `None` for a change without RETURNING.
-    Bound { fields: Option<Vec<Field>>, correlated: bool },
+    Bound {
+        fields: Option<Vec<Field>>,
+        correlated: bool,
+    },
 }
 
 /// Binds the clause, and makes its names visible in the current query.
@@ -90,7 +98,12 @@ fn bind_in_dependency_order(b: &mut Binder<'_>, tables: &[tree::CommonTable]) ->
 }
 
 /// Binds one common table. `recursive` is the index of its entry if it refers to itself.
-fn define(b: &mut Binder<'_>, table: &tree::CommonTable, id: CommonTableId, recursive: Option<usize>) -> Result<(CommonTable, State)> {
+fn define(
+    b: &mut Binder<'_>,
+    table: &tree::CommonTable,
+    id: CommonTableId,
+    recursive: Option<usize>,
+) -> Result<(CommonTable, State)> {
     let position = table.name.position;
     let modifies = !matches!(table.statement, Dml::Query(_));
     if modifies && b.scopes.level() > 1 {
@@ -117,7 +130,10 @@ fn define(b: &mut Binder<'_>, table: &tree::CommonTable, id: CommonTableId, recu
 pub(super) fn fields(b: &Binder<'_>, table: &tree::CommonTable, projection: &Projection) -> Result<Vec<Field>> {
     let (available, given) = (projection.columns.len(), table.columns.len());
     if given > available {
-        let message = format!("WITH query \"{}\" has {available} columns available but {given} columns specified", table.name.name);
+        let message = format!(
+            "WITH query \"{}\" has {available} columns available but {given} columns specified",
+            table.name.name
+        );
         return Err(error_at(table.name.position, ErrorKind::InvalidColumnReference, message));
     }
     let field = |(index, (name, column)): (usize, &(Name, _))| Field {
@@ -140,9 +156,9 @@ pub(super) fn reference(b: &mut Binder<'_>, name: &QualifiedName) -> Result<Opti
     let Some((level, index)) = found else { return Ok(None) };
     let entry = &mut b.scopes.at(level).common_tables[index];
     let (id, is_recursive) = match entry.state {
- State::InRecursiveTerm { id, .. } => (id, true),
- _ => (entry.id, false),
-};
+        State::InRecursiveTerm { id, .. } => (id, true),
+        _ => (entry.id, false),
+    };
     let (fields, hidden_columns, correlated) = columns_of(entry, barrier, name.position)?;
     b.scopes.current().aggregates.in_recursive_term |= is_recursive;
     let named: Vec<_> = fields.into_iter().map(|field| (field.name, b.new_column(field.ty))).collect();
@@ -151,7 +167,11 @@ pub(super) fn reference(b: &mut Binder<'_>, name: &QualifiedName) -> Result<Opti
 }
 
 /// Returns the fields that a reference gets, the number of hidden ones, and whether the rows are correlated.
-fn columns_of(entry: &mut CommonTableEntry, barrier: Option<&str>, position: Position) -> Result<(Vec<Field>, usize, bool)> {
+fn columns_of(
+    entry: &mut CommonTableEntry,
+    barrier: Option<&str>,
+    position: Position,
+) -> Result<(Vec<Field>, usize, bool)> {
     let name = &entry.name;
     let place = match (&mut entry.state, barrier) {
         (State::Bound { fields: Some(fields), correlated }, _) => return Ok((fields.clone(), 0, *correlated)),

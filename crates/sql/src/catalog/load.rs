@@ -86,7 +86,10 @@ fn function(fields: [&'static str; 14]) -> Function {
         returns_set: returns_set == "t",
         variadic: list(variadic).next().map(type_named),
         argument_names: list(argument_names).collect(),
-        outputs: list(outputs).filter_map(|item| item.split_once(':')).map(|(name, ty)| (name, type_named(ty))).collect(),
+        outputs: list(outputs)
+            .filter_map(|item| item.split_once(':'))
+            .map(|(name, ty)| (name, type_named(ty)))
+            .collect(),
         defaults: list(defaults).map(constant_text).collect(),
     }
 }

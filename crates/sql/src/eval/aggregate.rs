@@ -16,7 +16,8 @@ use std::collections::HashMap;
 
 pub(super) fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, aggregate: &'a Aggregate) -> Result<Cursor<'a>> {
     let groups = read_groups(m, input, aggregate)?;
-    let mut groups = aggregate.sets.iter().zip(groups).flat_map(|(set, groups)| groups.into_iter().map(move |group| (set, group)));
+    let mut groups =
+        aggregate.sets.iter().zip(groups).flat_map(|(set, groups)| groups.into_iter().map(move |group| (set, group)));
     Ok(Cursor::new(move |m| {
         let Some((set, group)) = groups.next() else { return Ok(false) };
         for (index, ((column, _), value)) in aggregate.keys.iter().zip(group.keys).enumerate() {
@@ -44,7 +45,7 @@ fn read_groups<'a>(m: &mut Machine<'a>, input: &'a Relation, aggregate: &'a Aggr
     let new_group = |keys: Vec<Datum>| -> Result<Group> {
         Ok(Group { keys, states: aggregate.calls.iter().map(|(_, call)| State::new(call)).collect::<Result<_>>()? })
     };
-    let mut sets: Vec<(Vec<Group>, HashMap<Vec<u8>, usize>)> = aggregate.sets.iter().map(|_| Default::default()).collect();
+    let mut sets: Vec<(Vec<Group>, HashMap<_, usize>)> = aggregate.sets.iter().map(|_| Default::default()).collect();
     let (mut input, mut kept) = (operators::open(m, input)?, 0);
     while input.advance(m)? {
         let keys = aggregate.keys.iter().map(|(_, key)| scalar::evaluate(m, key)).collect::<Result<Vec<_>>>()?;
@@ -83,8 +84,16 @@ fn row_of<'a>(m: &mut Machine<'a>, call: &'a AggregateCall) -> Result<Option<Vec
     Ok(Some(row))
 }
 
-pub(super) fn filtered_arguments<'a>(m: &mut Machine<'a>, call: &'a FunctionCall, filter: Option<&'a Expr>) -> Result<Option<Vec<Datum>>> {
-    if filter.map_or(Ok(true), |filter| is_true(m, filter))? { evaluate_all(m, &call.arguments).map(Some) } else { Ok(None) }
+pub(super) fn filtered_arguments<'a>(
+    m: &mut Machine<'a>,
+    call: &'a FunctionCall,
+    filter: Option<&'a Expr>,
+) -> Result<Option<Vec<Datum>>> {
+    if filter.map_or(Ok(true), |filter| is_true(m, filter))? {
+        evaluate_all(m, &call.arguments).map(Some)
+    } else {
+        Ok(None)
+    }
 }
 
 /// An aggregate that receives its rows one at a time.
@@ -121,7 +130,11 @@ enum State {
 
 impl State {
     fn new(call: &AggregateCall) -> Result<State> {
-        Ok(if call.distinct || !call.order_by.is_empty() { State::Collecting(Vec::new()) } else { State::Running(Running::new(&call.call)?) })
+        Ok(if call.distinct || !call.order_by.is_empty() {
+            State::Collecting(Vec::new())
+        } else {
+            State::Running(Running::new(&call.call)?)
+        })
     }
 
     fn finish<'a>(self, m: &mut Machine<'a>, call: &'a AggregateCall) -> Result<Datum> {
@@ -149,7 +162,8 @@ impl State {
 
 /// With DISTINCT, the key includes all arguments, so that duplicates are adjacent.
 fn sort_key(call: &AggregateCall, row: &[Datum]) -> Result<Vec<u8>> {
-    let arguments = (0..row.len()).filter(|_| call.distinct).map(|index| ArgumentOrder { index, order: Order::default() });
+    let arguments =
+        (0..row.len()).filter(|_| call.distinct).map(|index| ArgumentOrder { index, order: Order::default() });
     let mut key = Vec::new();
     for ArgumentOrder { index, order } in call.order_by.iter().copied().chain(arguments) {
         buffer::append_sort_key(&row[index], order, &mut key)?;

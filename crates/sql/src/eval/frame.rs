@@ -58,10 +58,16 @@ impl<'a> Frames<'a> {
                 let which = if is_end { "ending" } else { "starting" };
                 distance = evaluate(m, &offset.distance)?;
                 if distance.is_null() {
-                    return Err(Error::new(ErrorKind::NullValueNotAllowed, format!("frame {which} offset must not be null")));
+                    return Err(Error::new(
+                        ErrorKind::NullValueNotAllowed,
+                        format!("frame {which} offset must not be null"),
+                    ));
                 }
                 if frame.unit != FrameUnit::Range && distance.get::<i64>()? < 0 {
-                    return Err(Error::new(ErrorKind::InvalidFrameOffset, format!("frame {which} offset must not be negative")));
+                    return Err(Error::new(
+                        ErrorKind::InvalidFrameOffset,
+                        format!("frame {which} offset must not be negative"),
+                    ));
                 }
             }
             Ok(Edge { bound, distance, is_end, position: 0 })
@@ -79,7 +85,8 @@ impl<'a> Frames<'a> {
             FrameExclusion::Group => (partition.peers(row), 0..0),
             FrameExclusion::Ties => (partition.peers(row), row..row + 1),
         };
-        Ok([start..excluded.start, kept, excluded.end..end].map(|part| part.start.clamp(start, end)..part.end.clamp(start, end)))
+        Ok([start..excluded.start, kept, excluded.end..end]
+            .map(|part| part.start.clamp(start, end)..part.end.clamp(start, end)))
     }
 }
 
@@ -99,7 +106,9 @@ impl Edge<'_> {
             (FrameBound::Preceding(_), _) => -self.distance.get::<i64>()?,
             (FrameBound::Following(_), _) => self.distance.get::<i64>()?,
         };
-        let moved = |from: usize, last: usize| (from as i64 + i64::from(self.is_end)).saturating_add(steps).clamp(0, last as i64) as usize;
+        let moved = |from: usize, last: usize| {
+            (from as i64 + i64::from(self.is_end)).saturating_add(steps).clamp(0, last as i64) as usize
+        };
         Ok(match unit {
             FrameUnit::Rows => moved(row, partition.len()),
             _ => partition.group_starts[moved(partition.group_of[row], partition.group_starts.len() - 1)],
@@ -118,7 +127,8 @@ impl Edge<'_> {
             return Err(Error::internal("a RANGE frame has no in_range function"));
         };
         let descending = partition.order.descending;
-        let (subtract, less) = (matches!(self.bound, FrameBound::Preceding(_)) != descending, self.is_end != descending);
+        let (subtract, less) =
+            (matches!(self.bound, FrameBound::Preceding(_)) != descending, self.is_end != descending);
         let inside = in_range(&Call {
             arguments: &[candidate.clone(), current.clone(), self.distance.clone(), subtract.into(), less.into()],
             argument_types: offset.in_range.map_or(&[], |function| &function.arguments),

@@ -68,14 +68,17 @@ impl<'a> RightSide<'a> {
     fn new(join: &'a Join) -> Self {
         let (left, columns) = (join.left.columns(), join.right.columns());
         let is_key = |expr: &Expr, own: &[ColumnId], other: &[ColumnId]| {
-            expr.reads(|column| own.contains(&column)) && !expr.reads(|column| other.contains(&column)) && !expr.is_volatile()
+            expr.reads(|column| own.contains(&column))
+                && !expr.reads(|column| other.contains(&column))
+                && !expr.is_volatile()
         };
         let conjuncts = match &join.condition.kind {
             ExprKind::And(operands) => operands.as_slice(),
             _ => std::slice::from_ref(&join.condition),
         };
         let pairs = conjuncts.iter().filter_map(equality).flat_map(|(a, b)| [(a, b), (b, a)]);
-        let (left_keys, right_keys) = pairs.filter(|(a, b)| is_key(a, &left, &columns) && is_key(b, &columns, &left)).unzip();
+        let (left_keys, right_keys) =
+            pairs.filter(|(a, b)| is_key(a, &left, &columns) && is_key(b, &columns, &left)).unzip();
         RightSide { join, columns, left_keys, right_keys, table: OnceCell::new() }
     }
 

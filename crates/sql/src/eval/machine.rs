@@ -30,7 +30,12 @@ pub(super) struct Machine<'a> {
 }
 
 impl<'a> Machine<'a> {
-    pub fn new(columns: usize, parameters: &'a [Datum], storage: &'a dyn Storage, environment: &'a dyn Environment) -> Self {
+    pub fn new(
+        columns: usize,
+        parameters: &'a [Datum],
+        storage: &'a dyn Storage,
+        environment: &'a dyn Environment,
+    ) -> Self {
         Machine {
             storage,
             environment,

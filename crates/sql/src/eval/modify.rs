@@ -61,8 +61,11 @@ fn complete<'a>(m: &mut Machine<'a>, modify: &'a Modify, row: &[Datum]) -> Resul
         m.set(modify.new_row[*index], value);
     }
     let (row, table) = (m.row(&modify.new_row), &modify.table.name);
-    if let Some((column, _)) = modify.table.columns.iter().zip(&row).find(|(column, value)| column.not_null && value.is_null()) {
-        let message = format!("null value in column \"{}\" of relation \"{table}\" violates not-null constraint", column.name);
+    if let Some((column, _)) =
+        modify.table.columns.iter().zip(&row).find(|(column, value)| column.not_null && value.is_null())
+    {
+        let message =
+            format!("null value in column \"{}\" of relation \"{table}\" violates not-null constraint", column.name);
         return Err(Error::new(ErrorKind::NotNullViolation, message).table(table.as_str()));
     }
     for (name, check) in &modify.checks {
@@ -74,7 +77,12 @@ fn complete<'a>(m: &mut Machine<'a>, modify: &'a Modify, row: &[Datum]) -> Resul
     Ok(row)
 }
 
-fn insert<'a>(m: &mut Machine<'a>, modify: &'a Modify, row: &[Datum], on_conflict: Option<&'a OnConflict>) -> Result<bool> {
+fn insert<'a>(
+    m: &mut Machine<'a>,
+    modify: &'a Modify,
+    row: &[Datum],
+    on_conflict: Option<&'a OnConflict>,
+) -> Result<bool> {
     let (row, table) = (complete(m, modify, row)?, &modify.table);
     if let Some(OnConflict { keys, update }) = on_conflict {
         for key in keys {
@@ -96,8 +104,9 @@ fn resolve_conflict<'a>(
     excluded: &[Datum],
 ) -> Result<bool> {
     if m.changed.contains(&(modify.table.oid, stored.id)) {
-        return Err(second_change("ON CONFLICT DO UPDATE")
-            .hint("Ensure that no rows proposed for insertion within the same command have duplicate constrained values."));
+        return Err(second_change("ON CONFLICT DO UPDATE").hint(
+            "Ensure that no rows proposed for insertion within the same command have duplicate constrained values.",
+        ));
     }
     m.set_row(&conflict.existing, &stored.values);
     m.set_row(&conflict.excluded, excluded);
@@ -108,7 +117,13 @@ fn resolve_conflict<'a>(
     update(m, modify, stored.id, stored.values.to_vec(), &conflict.assignments).map(|()| true)
 }
 
-fn update<'a>(m: &mut Machine<'a>, modify: &'a Modify, id: RowId, mut row: Vec<Datum>, assignments: &'a Assignments) -> Result<()> {
+fn update<'a>(
+    m: &mut Machine<'a>,
+    modify: &'a Modify,
+    id: RowId,
+    mut row: Vec<Datum>,
+    assignments: &'a Assignments,
+) -> Result<()> {
     compute(m, &assignments.shared)?;
     for (index, value) in &assignments.values {
         row[*index] = evaluate(m, value)?;

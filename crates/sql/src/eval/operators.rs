@@ -59,7 +59,8 @@ fn sort<'a>(m: &mut Machine<'a>, input: &'a Relation, keys: &'a [SortKey]) -> Re
     let (columns, input) = (input.columns(), open(m, input)?);
     let mut rows = buffer::collect(m, input, columns.len(), |m| {
         let mut key = Vec::new();
-        keys.iter().try_for_each(|SortKey { expr, order }| buffer::append_sort_key(&evaluate(m, expr)?, *order, &mut key))?;
+        keys.iter()
+            .try_for_each(|SortKey { expr, order }| buffer::append_sort_key(&evaluate(m, expr)?, *order, &mut key))?;
         Ok((key, m.row(&columns)))
     })?;
     rows.sort_by(|(a, _), (b, _)| a.cmp(b));

@@ -47,7 +47,9 @@ fn compound<'a>(m: &mut Machine<'a>, expr: &'a Expr) -> Result<Datum> {
             [_, _] => pair(m, call).and_then(|arguments| invoke(m, call, &arguments, ty)),
             all => evaluate_all(m, all).and_then(|arguments| invoke(m, call, &arguments, ty)),
         },
-        ExprKind::Convert(conversion, operand) => evaluate(m, operand).and_then(|value| convert(m, *conversion, value, ty)),
+        ExprKind::Convert(conversion, operand) => {
+            evaluate(m, operand).and_then(|value| convert(m, *conversion, value, ty))
+        }
         ExprKind::And(operands) => connective(false, operands.iter().map(|operand| evaluate(m, operand))),
         ExprKind::Or(operands) => connective(true, operands.iter().map(|operand| evaluate(m, operand))),
         ExprKind::Not(operand) => Ok(evaluate(m, operand)?.get::<Option<bool>>()?.map(|value| !value).into()),
@@ -98,8 +100,19 @@ fn pair<'a>(m: &mut Machine<'a>, call: &'a FunctionCall) -> Result<[Datum; 2]> {
 }
 
 /// Returns what the code of `call` receives.
-pub(super) fn invocation<'c>(m: &'c Machine<'_>, call: &'c FunctionCall, arguments: &'c [Datum], result_type: &'c Type) -> Call<'c> {
-    Call { arguments, argument_types: &call.argument_types, result_type, variadic: call.variadic, environment: m.environment }
+pub(super) fn invocation<'c>(
+    m: &'c Machine<'_>,
+    call: &'c FunctionCall,
+    arguments: &'c [Datum],
+    result_type: &'c Type,
+) -> Call<'c> {
+    Call {
+        arguments,
+        argument_types: &call.argument_types,
+        result_type,
+        variadic: call.variadic,
+        environment: m.environment,
+    }
 }
 
 fn invoke(m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], result_type: &Type) -> Result<Datum> {

@@ -55,7 +55,11 @@ pub(super) fn values<'a>(columns: &'a [ColumnId], rows: &'a [Vec<Expr>]) -> Curs
     })
 }
 
-pub(super) fn functions<'a>(m: &mut Machine<'a>, calls: &'a [TableFunction], ordinality: Option<ColumnId>) -> Result<Cursor<'a>> {
+pub(super) fn functions<'a>(
+    m: &mut Machine<'a>,
+    calls: &'a [TableFunction],
+    ordinality: Option<ColumnId>,
+) -> Result<Cursor<'a>> {
     let mut results = calls.iter().map(|call| Ok(function_rows(m, call)?.fuse())).collect::<Result<Vec<_>>>()?;
     let mut number = 0;
     Ok(Cursor::new(move |m| {

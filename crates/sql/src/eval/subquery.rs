@@ -25,7 +25,10 @@ pub(super) fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty: &Typ
         SubqueryKind::All => scalar::connective(false, values),
         SubqueryKind::Single => match (values.next().transpose()?, values.next().transpose()?) {
             (value, None) => Ok(value.into()),
-            _ => Err(Error::new(ErrorKind::Cardinality, "more than one row returned by a subquery used as an expression")),
+            _ => Err(Error::new(
+                ErrorKind::Cardinality,
+                "more than one row returned by a subquery used as an expression",
+            )),
         },
         SubqueryKind::Array => {
             let checked = values.enumerate().map(|(count, value)| buffer::check_size(count, 1).and(value));
@@ -41,7 +44,9 @@ pub(super) fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty: &Typ
 fn check_subarray(part: &Datum) -> Result<()> {
     match part.get::<Option<&Array>>()? {
         None => Err(Error::new(ErrorKind::NullValueNotAllowed, "cannot accumulate null arrays")),
-        Some(array) if array.elements().is_empty() => Err(Error::new(ErrorKind::ArraySubscript, "cannot accumulate empty arrays")),
+        Some(array) if array.elements().is_empty() => {
+            Err(Error::new(ErrorKind::ArraySubscript, "cannot accumulate empty arrays"))
+        }
         Some(_) => Ok(()),
     }
 }
@@ -61,8 +66,9 @@ fn exists<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<bool> {
 fn open<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Cursor<'a>> {
     let columns = if subquery.correlated { Vec::new() } else { subquery.relation.columns() };
     let Some(first) = columns.first() else { return operators::open(m, &subquery.relation) };
-    let spool = m.subqueries.entry(*first).or_insert_with(|| {
-        SharedSpool::new(Cursor::lazy(|m| operators::open(m, &subquery.relation)), columns.clone())
-    });
+    let spool = m
+        .subqueries
+        .entry(*first)
+        .or_insert_with(|| SharedSpool::new(Cursor::lazy(|m| operators::open(m, &subquery.relation)), columns.clone()));
     Ok(spool.clone().read(columns))
 }

@@ -15,15 +15,23 @@ pub(super) fn fetch<'a>(m: &mut Machine<'a>, base: &'a Expr, subscripts: &'a Sub
     })
 }
 
-pub(super) fn assign<'a>(m: &mut Machine<'a>, base: &'a Expr, subscripts: &'a Subscripts, value: &'a Expr) -> Result<Datum> {
+pub(super) fn assign<'a>(
+    m: &mut Machine<'a>,
+    base: &'a Expr,
+    subscripts: &'a Subscripts,
+    value: &'a Expr,
+) -> Result<Datum> {
     let (old, value) = (evaluate(m, base)?, evaluate(m, value)?);
-    let null_subscript = || Error::new(ErrorKind::NullValueNotAllowed, "array subscript in assignment must not be null");
+    let null_subscript =
+        || Error::new(ErrorKind::NullValueNotAllowed, "array subscript in assignment must not be null");
     let array = |element_type| match &old {
         Datum::Array(array) => array.clone(),
         _ => Array::from_elements(element_type, Vec::new()),
     };
     match (base.ty.id.element(), subscripts) {
-        (None, Subscripts::Element(path)) => Ok(Jsonb::assign(old.get()?, &evaluate_all(m, path)?, value.get()?)?.into()),
+        (None, Subscripts::Element(path)) => {
+            Ok(Jsonb::assign(old.get()?, &evaluate_all(m, path)?, value.get()?)?.into())
+        }
         (None, Subscripts::Slice(_)) => Err(Error::internal("a slice of a value that is not an array")),
         (Some(element), Subscripts::Element(list)) => {
             Ok(array(element).set(&indexes(m, list)?.ok_or_else(null_subscript)?, value)?.into())

@@ -43,7 +43,8 @@ pub(super) fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, window: &'a Win
 }
 
 fn read_row<'a>(m: &mut Machine<'a>, window: &'a Window, columns: &[ColumnId]) -> Result<Row> {
-    let mut row = Row { partition_key: Vec::new(), sort_key: Vec::new(), first_sort_value: Datum::Null, values: m.row(columns) };
+    let mut row =
+        Row { partition_key: Vec::new(), sort_key: Vec::new(), first_sort_value: Datum::Null, values: m.row(columns) };
     for key in &window.partition_by {
         evaluate(m, key)?.append_key(&mut row.partition_key)?;
     }
@@ -92,7 +93,10 @@ impl<'a> Computation<'a, '_> {
             }
             // A frame that has only grown at its end continues the previous aggregate.
             let mut missing = frame.clone();
-            if frame[0].start == added[0].start && added[1..].iter().all(Range::is_empty) && frame[0].end >= added[0].end {
+            if frame[0].start == added[0].start
+                && added[1..].iter().all(Range::is_empty)
+                && frame[0].end >= added[0].end
+            {
                 missing[0].start = added[0].end.max(added[0].start);
             } else {
                 running = Running::new(call)?;
@@ -133,8 +137,9 @@ impl<'a> Computation<'a, '_> {
             }
             "first_value" | "nth_value" => {
                 let Some(number) = self.count(row, 1, 1)? else { return Ok(Datum::Null) };
-                let skipped = usize::try_from(number - 1)
-                    .map_err(|_| Error::new(ErrorKind::InvalidNthValue, "argument of nth_value must be greater than zero"))?;
+                let skipped = usize::try_from(number - 1).map_err(|_| {
+                    Error::new(ErrorKind::InvalidNthValue, "argument of nth_value must be greater than zero")
+                })?;
                 let nth = self.frames.of(m, self.partition, row)?.into_iter().flatten().nth(skipped);
                 nth.and_then(|nth| self.argument(nth, 0)).cloned().into()
             }
@@ -154,7 +159,8 @@ impl<'a> Computation<'a, '_> {
         let first = (0..=row).find(|first| self.argument(*first, 0).is_some_and(|count| !count.is_null()));
         let Some(first) = first else { return Ok(None) };
         let buckets = self.count(first, 0, 1)?.and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
-        let buckets = buckets.ok_or_else(|| Error::new(ErrorKind::InvalidNtile, "argument of ntile must be greater than zero"))?;
+        let buckets = buckets
+            .ok_or_else(|| Error::new(ErrorKind::InvalidNtile, "argument of ntile must be greater than zero"))?;
         let (size, larger, row) = (self.partition.len() / buckets, self.partition.len() % buckets, row - first);
         let bucket = if row < larger * (size + 1) { row / (size + 1) } else { (row - larger) / size };
         Ok(Some(bucket as i32 + 1))

@@ -46,7 +46,7 @@ pub fn parse(text: &str) -> Result<Vec<Parsed>> {
         loop {
             if !p.at_statement_end() {
                 let start = p.offset();
-                let statement = parser::any_statement(p)?;
+                let statement = parser::statement(p)?;
                 statements.push(Parsed { statement, span: start..p.previous_end() });
             }
             if !p.eat(';') {

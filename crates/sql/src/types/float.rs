@@ -308,6 +308,7 @@ pub(crate) fn check_power(base: f64, exponent: f64, is_integer_exponent: bool) -
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a panic fails the test")]
 mod tests {
     use super::*;
     use proptest::prelude::*;

@@ -147,6 +147,8 @@ pub(super) fn scalar(signature: &Signature, arguments: &[Argument], form: Form) 
             from.push(format!("{} AS {alias}", call(function, operands)));
             "r.*".to_owned()
         }
+        // Only the sign of a three-way comparison is defined.
+        Syntax::Call(function) if function.name.ends_with("cmp") => format!("sign({})", call(function, operands)),
         Syntax::Call(function) => call(function, operands),
     };
     let mut sql = format!("SELECT {target}");

@@ -56,6 +56,7 @@ fn parse_size(text: &str) -> Result<i64> {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a panic fails the test")]
 mod tests {
     use super::*;
 

@@ -23,11 +23,4 @@ mod window;
 mod with;
 
 pub(super) use cursor::Parser;
-
-use super::tree::Statement;
-use atoll_model::Result;
-
-/// Parses a statement of any kind, without its semicolon.
-pub(super) fn any_statement(p: &mut Parser) -> Result<Statement> {
-    if dml::starts_dml(p) { dml::dml(p).map(Statement::Dml) } else { statement::statement(p) }
-}
+pub(super) use statement::statement;

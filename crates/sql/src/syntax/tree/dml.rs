@@ -132,5 +132,9 @@ pub enum MergeAction {
     Delete,
     Update(Vec<Assignment>),
     /// `values` is empty for DEFAULT VALUES.
-    Insert { columns: Vec<TargetColumn>, overriding: Option<Overriding>, values: Vec<Expr> },
+    Insert {
+        columns: Vec<TargetColumn>,
+        overriding: Option<Overriding>,
+        values: Vec<Expr>,
+    },
 }

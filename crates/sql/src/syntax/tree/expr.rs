@@ -22,22 +22,58 @@ pub enum ExprKind {
     /// `*` or `t.*`, with the qualifiers.
     Star(Vec<Name>),
     /// Subscripts and field selections, as in `a[1]`, `(a).b` and `$1.*`.
-    Indirection { base: Box<Expr>, path: Vec<PathStep> },
+    Indirection {
+        base: Box<Expr>,
+        path: Vec<PathStep>,
+    },
     /// A prefix or infix operator. `!=` is stored as `<>`.
-    Operator { name: Box<QualifiedName>, left: Option<Box<Expr>>, right: Box<Expr> },
+    Operator {
+        name: Box<QualifiedName>,
+        left: Option<Box<Expr>>,
+        right: Box<Expr>,
+    },
     And(Vec<Expr>),
     Or(Vec<Expr>),
     Not(Box<Expr>),
     /// `IS [NOT] NULL`, `ISNULL`, `NOTNULL` and the tests of truth values.
-    Is { operand: Box<Expr>, test: IsTest, negated: bool },
+    Is {
+        operand: Box<Expr>,
+        test: IsTest,
+        negated: bool,
+    },
     /// `IS [NOT] DISTINCT FROM`
-    Distinct { left: Box<Expr>, right: Box<Expr>, negated: bool },
-    Between { operand: Box<Expr>, low: Box<Expr>, high: Box<Expr>, negated: bool, symmetric: bool },
+    Distinct {
+        left: Box<Expr>,
+        right: Box<Expr>,
+        negated: bool,
+    },
+    Between {
+        operand: Box<Expr>,
+        low: Box<Expr>,
+        high: Box<Expr>,
+        negated: bool,
+        symmetric: bool,
+    },
     /// `[NOT] IN (list)`. `IN (subquery)` is [`ExprKind::Quantified`], and `NOT IN (subquery)` is its negation.
-    InList { operand: Box<Expr>, list: Vec<Expr>, negated: bool },
-    Like { kind: LikeKind, operand: Box<Expr>, pattern: Box<Expr>, escape: Option<Box<Expr>>, negated: bool },
+    InList {
+        operand: Box<Expr>,
+        list: Vec<Expr>,
+        negated: bool,
+    },
+    Like {
+        kind: LikeKind,
+        operand: Box<Expr>,
+        pattern: Box<Expr>,
+        escape: Option<Box<Expr>>,
+        negated: bool,
+    },
     /// `left operator ANY (…)` or `ALL (…)`. LIKE and ILIKE appear as their operators, such as `~~`.
-    Quantified { left: Box<Expr>, operator: Box<QualifiedName>, all: bool, right: QuantifiedSource },
+    Quantified {
+        left: Box<Expr>,
+        operator: Box<QualifiedName>,
+        all: bool,
+        right: QuantifiedSource,
+    },
     Exists(Box<Query>),
     /// A scalar subquery.
     Subquery(Box<Query>),
@@ -46,11 +82,24 @@ pub enum ExprKind {
     /// `ARRAY[…]`. Inner brackets are nested `Array` nodes.
     Array(Vec<Expr>),
     /// `ROW(…)`, or `(a, b)` if not `explicit`. The difference matters in GROUP BY.
-    Row { fields: Vec<Expr>, explicit: bool },
+    Row {
+        fields: Vec<Expr>,
+        explicit: bool,
+    },
     /// `CAST(a AS t)`, `a::t` and `t 'literal'`. `N'text'` is a cast to `pg_catalog.bpchar`.
-    Cast { operand: Box<Expr>, target: Box<TypeName> },
-    Collate { operand: Box<Expr>, collation: Box<QualifiedName> },
-    Case { operand: Option<Box<Expr>>, branches: Vec<(Expr, Expr)>, otherwise: Option<Box<Expr>> },
+    Cast {
+        operand: Box<Expr>,
+        target: Box<TypeName>,
+    },
+    Collate {
+        operand: Box<Expr>,
+        collation: Box<QualifiedName>,
+    },
+    Case {
+        operand: Option<Box<Expr>>,
+        branches: Vec<(Expr, Expr)>,
+        otherwise: Option<Box<Expr>>,
+    },
     Coalesce(Vec<Expr>),
     Greatest(Vec<Expr>),
     Least(Vec<Expr>),

@@ -22,7 +22,12 @@ pub enum QueryBody {
     /// SELECT. `TABLE t` is stored as `SELECT * FROM t`.
     Select(Box<Select>),
     Values(Vec<Vec<Expr>>),
-    SetOperation { operator: SetOperator, all: bool, left: Box<Query>, right: Box<Query> },
+    SetOperation {
+        operator: SetOperator,
+        all: bool,
+        left: Box<Query>,
+        right: Box<Query>,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,9 +86,17 @@ pub enum GroupItem {
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum FromItem {
-    Table { table: TableReference, alias: Option<Alias>, sample: Option<Box<TableSample>> },
+    Table {
+        table: TableReference,
+        alias: Option<Alias>,
+        sample: Option<Box<TableSample>>,
+    },
     /// A subquery. The alias is optional, as in PostgreSQL 16.
-    Subquery { query: Box<Query>, alias: Option<Alias>, lateral: bool },
+    Subquery {
+        query: Box<Query>,
+        alias: Option<Alias>,
+        lateral: bool,
+    },
     Functions(Box<FromFunctions>),
     Join(Box<Join>),
 }

@@ -244,7 +244,7 @@ impl Interval {
         let carried_days = (seconds / DAY_LENGTH).trunc();
         let micros = (operation(self.micros as f64) + (seconds - carried_days * DAY_LENGTH) * 1e6).round_ties_even();
         let int4 = f64::from(i32::MIN)..=f64::from(i32::MAX);
-        if !int4.contains(&months) || !int4.contains(&days) || micros.is_nan() {
+        if !int4.contains(&months.trunc()) || !int4.contains(&days.trunc()) || micros.is_nan() {
             return Err(out_of_range("interval"));
         }
         Interval::from_fields(months as i64, days as i64 + carried_days as i64 + extra_days as i64, micros as i128)

@@ -1,5 +1,7 @@
 //! Tests of `numeric`. The expected values were computed by PostgreSQL 15.
 
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
 use super::statistics::SumOfSquares;
 use super::{Numeric, math};
 use atoll_model::Result;

@@ -123,6 +123,7 @@ fn signed_scientific(unsigned: Option<String>, negative: bool, template: &Templa
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a panic fails the test")]
 mod tests {
     use super::*;
     use proptest::prelude::*;

@@ -1,5 +1,7 @@
 //! Round trips of a corpus of statements, and errors with their positions.
 
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
 use crate::syntax::parse;
 use crate::syntax::tree::Statement;
 use atoll_model::Error;

@@ -1,0 +1,66 @@
+//! Removes the computed columns that nothing reads.
+//!
+//! As in PostgreSQL, an unused result column of a subquery or view is not evaluated, so it cannot raise an error.
+//!
+//! Invariant: a volatile expression stays, because evaluating it can have effects.
+
+use super::{ColumnId, Expr, ExprKind, Relation};
+use crate::stack;
+use std::collections::HashSet;
+
+/// Removes unused columns below `root`, whose own columns all stay.
+pub(crate) fn remove_unused_columns(root: &mut Relation) {
+    let mut used = root.columns().into_iter().collect();
+    prune(root, &mut used);
+}
+
+/// Visits the readers of a column before the operator that defines it, so `used` is complete for that operator.
+fn prune(relation: &mut Relation, used: &mut HashSet<ColumnId>) {
+    let mut keeps_all_inputs = false;
+    match relation {
+        Relation::Map(_, columns) => {
+            // A column can read those before it.
+            columns.reverse();
+            columns.retain_mut(|(column, expr)| {
+                let is_needed = used.contains(column) || expr.is_volatile();
+                if is_needed {
+                    note_reads(expr, used);
+                }
+                is_needed
+            });
+            columns.reverse();
+        }
+        Relation::Project(_, columns) => columns.retain(|column| used.contains(column)),
+        Relation::Distinct(_, columns) => used.extend(columns.iter()),
+        Relation::Limit(_, limit) => used.extend(&limit.ties),
+        Relation::Lock(_, locks) => used.extend(locks.iter().map(|lock| lock.row_id)),
+        // These operators read their inputs' columns by position.
+        Relation::SetOperation(_) | Relation::Recursion(_) => keeps_all_inputs = true,
+        Relation::With(_, tables) => used.extend(tables.iter().flat_map(|table| table.relation.columns())),
+        _ => {}
+    }
+    if !matches!(relation, Relation::Map(..)) {
+        relation.for_each_expr_mut(&mut |expr| note_reads(expr, used));
+    }
+    // The right input of a lateral join reads the left one.
+    let mut inputs = Vec::new();
+    relation.for_each_input_mut(&mut |input| inputs.push(input));
+    for input in inputs.into_iter().rev() {
+        if keeps_all_inputs {
+            used.extend(input.columns());
+        }
+        stack::grow(|| prune(input, used));
+    }
+}
+
+fn note_reads(expr: &mut Expr, used: &mut HashSet<ColumnId>) {
+    stack::grow(|| expr.for_each_operand_mut(&mut |operand| note_reads(operand, used)));
+    match &mut expr.kind {
+        ExprKind::Column(column) => used.extend([*column]),
+        ExprKind::Subquery(subquery) => {
+            used.extend(&subquery.outer_columns);
+            stack::grow(|| prune(&mut subquery.relation, used));
+        }
+        _ => {}
+    }
+}
