@@ -79,3 +79,22 @@ SELECT k FROM (VALUES (1)) a (k) FULL JOIN (VALUES (2)) b (k) USING (k) GROUP BY
 SELECT 33::numeric, 200000000::numeric * 1::numeric * 1::numeric, array_remove(array[1, null], null)
 SELECT interval '3000000 hours', N'text', 1 OPERATOR(pg_catalog.=) 1, jsonb_array_elements_text('[{"a":1}]')
 SELECT string_agg(DISTINCT a, ',' ORDER BY a), string_agg(DISTINCT b, ',' ORDER BY b DESC) FROM (VALUES ('x', 'p'), ('y', 'q'), ('x', 'q')) v (a, b)
+-- The order and the number of evaluations.
+CREATE TABLE guarded (a int PRIMARY KEY, b int, list int[])
+INSERT INTO guarded VALUES (1, 10), (2, 0), (3, NULL)
+CREATE SEQUENCE left_operand
+SELECT nextval('left_operand') IN (SELECT 2 UNION ALL SELECT 1)
+SELECT DISTINCT ON (a) a, unnest(ARRAY[1, 2]) FROM guarded ORDER BY a
+SELECT x FROM (SELECT b, 10 / b AS x FROM guarded) s WHERE b <> 0
+SELECT sum(10 / b) FROM guarded GROUP BY b HAVING b <> 0
+SELECT n FROM (SELECT count(*) AS n, sum(10 / b) FROM guarded) s
+-- Row values, constants and grouping keys.
+SELECT to_json(x), (x).p FROM guarded x (p, q) WHERE p = 1
+SELECT x FROM (VALUES (ROW(2, 'a')), (ROW(1, 'b'))) v (x) ORDER BY 1
+SELECT coalesce(g, '(1,2,)')::text FROM guarded g WHERE a = 1
+SELECT min('0'::float8), min('-0'::float8)
+SELECT (SELECT g.a FROM guarded h GROUP BY ROLLUP (g.a) ORDER BY 1 DESC LIMIT 1) FROM guarded g ORDER BY 1
+SELECT coalesce(g.a, h.a) FROM guarded g FULL JOIN guarded h USING (a) GROUP BY a ORDER BY 1
+UPDATE guarded SET list[1:1] = NULL WHERE a = 1 RETURNING list
+WITH RECURSIVE r (n) AS (SELECT 1 UNION ALL (WITH RECURSIVE q (m) AS (SELECT n FROM r UNION ALL SELECT m + 1 FROM q WHERE m < 2) SELECT m + 2 FROM q WHERE m < 5)) SELECT * FROM r ORDER BY 1
+PREPARE bounded AS SELECT $1 BETWEEN a AND b::int8 FROM guarded WHERE a = 1

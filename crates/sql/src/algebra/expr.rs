@@ -257,7 +257,23 @@ impl Clone for Expr {
 
 impl PartialEq for Expr {
     fn eq(&self, other: &Self) -> bool {
-        self.ty == other.ty && stack::grow(|| self.kind == other.kind)
+        self.ty == other.ty
+            && match (&self.kind, &other.kind) {
+                (ExprKind::Constant(a), ExprKind::Constant(b)) => is_identical(a, b),
+                (a, b) => stack::grow(|| a == b),
+            }
+    }
+}
+
+/// Compares constants. Unlike with `==` on floats, NaN is identical to itself and 0 differs from -0.
+fn is_identical(a: &Datum, b: &Datum) -> bool {
+    match (a, b) {
+        (Datum::Float4(a), Datum::Float4(b)) => a.to_bits() == b.to_bits(),
+        (Datum::Float8(a), Datum::Float8(b)) => a.to_bits() == b.to_bits(),
+        (Datum::Array(a), Datum::Array(b)) => {
+            a.dimensions() == b.dimensions() && a.elements().iter().zip(b.elements()).all(|(a, b)| is_identical(a, b))
+        }
+        _ => a == b,
     }
 }
 

@@ -6,7 +6,8 @@
 //! - Conversions are explicit. The arguments of a call have the types that its function declares.
 //! - Aggregates, window functions and set-returning functions appear only in their operators, never in expressions.
 //!
-//! An operator preserves the order of its input, unless it sorts, groups or joins.
+//! An operator preserves the order of its input, unless it sorts, groups or joins. A lateral join preserves the order
+//! of its left input.
 
 mod expr;
 mod modify;

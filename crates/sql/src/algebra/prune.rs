@@ -30,6 +30,14 @@ fn prune(relation: &mut Relation, used: &mut HashSet<ColumnId>) {
             });
             columns.reverse();
         }
+        Relation::Aggregate(_, aggregate) => aggregate.calls.retain(|(column, call)| {
+            let mut exprs =
+                call.call.arguments.iter().chain(&call.direct_arguments).chain(&call.sort_values).chain(&call.filter);
+            used.contains(column) || exprs.any(Expr::is_volatile)
+        }),
+        Relation::Window(_, window) => window.calls.retain(|(column, call)| {
+            used.contains(column) || call.call.arguments.iter().chain(&call.filter).any(Expr::is_volatile)
+        }),
         Relation::Project(_, columns) => columns.retain(|column| used.contains(column)),
         Relation::Distinct(_, columns) => used.extend(columns.iter()),
         Relation::Limit(_, limit) => used.extend(&limit.ties),

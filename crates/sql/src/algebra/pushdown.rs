@@ -1,13 +1,16 @@
-//! Moves conditions towards the scans whose columns they read, so that a join written with commas is no cross product.
+//! Moves conditions towards the scans whose columns they read.
 //!
-//! Invariant: the result of the plan does not change. A condition that is volatile or has a subquery stays in place.
+//! A join written with commas is then no cross product. As in PostgreSQL, a subquery's columns are also not computed for
+//! the rows that the enclosing query rejects.
+//!
+//! Invariant: the rows of the plan do not change. A condition that is volatile or has a subquery stays in place.
 
 use super::{ColumnId, Expr, ExprKind, Join, JoinKind, Relation};
 use crate::stack;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::mem;
 
-/// Pushes the conditions of filters and joins into the inputs of joins, also in subqueries.
+/// Pushes the conditions of filters and joins as far down as possible, also in subqueries.
 pub fn push_down_filters(relation: &mut Relation) {
     push(relation, Vec::new());
 }
@@ -25,12 +28,45 @@ fn push(relation: &mut Relation, mut conditions: Vec<Expr>) {
                 *relation = mem::take(&mut **input);
             }
             Relation::Join(join) => conditions = push_into_join(join, mem::take(&mut conditions)),
+            Relation::Project(input, _) | Relation::Sort(input, _) => push(input, mem::take(&mut conditions)),
+            Relation::Map(input, columns) if !columns.iter().any(|(_, expr)| expr.is_volatile()) => {
+                let sources = columns.iter().map(|(column, expr)| (*column, expr.as_column())).collect();
+                push(input, take_through(&mut conditions, &sources));
+            }
+            Relation::Aggregate(input, aggregate) if aggregate.sets.len() == 1 && !aggregate.keys.is_empty() => {
+                let keys = aggregate.keys.iter().map(|(column, key)| (*column, key.as_column()));
+                let results = aggregate
+                    .calls
+                    .iter()
+                    .map(|(column, _)| *column)
+                    .chain(aggregate.groupings.iter().map(|(column, _)| *column));
+                push(input, take_through(&mut conditions, &keys.chain(results.map(|column| (column, None))).collect()));
+            }
             _ => relation.for_each_input_mut(&mut push_down_filters),
         }
         if !conditions.is_empty() {
             *relation = mem::take(relation).filter(Some(Expr::conjunction(conditions)));
         }
     });
+}
+
+/// Removes the conditions that can be tested below an operator, and rewrites them for its input. `sources` has each
+/// column that the operator defines, with the column that it copies, if any.
+fn take_through(conditions: &mut Vec<Expr>, sources: &HashMap<ColumnId, Option<ColumnId>>) -> Vec<Expr> {
+    let is_computed =
+        |column| sources.get(&column).is_some_and(|source| source.is_none_or(|source| sources.contains_key(&source)));
+    let mut taken: Vec<Expr> = conditions.extract_if(.., |condition| !condition.reads(is_computed)).collect();
+    taken.iter_mut().for_each(|condition| rename(condition, sources));
+    taken
+}
+
+fn rename(expr: &mut Expr, sources: &HashMap<ColumnId, Option<ColumnId>>) {
+    if let ExprKind::Column(column) = &mut expr.kind
+        && let Some(Some(source)) = sources.get(column)
+    {
+        *column = *source;
+    }
+    stack::grow(|| expr.for_each_operand_mut(&mut |operand| rename(operand, sources)));
 }
 
 fn push_in_subqueries(expr: &mut Expr) {

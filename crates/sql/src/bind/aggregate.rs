@@ -190,7 +190,13 @@ fn owning_level<'a>(
         });
     }
     let level = innermost.unwrap_or(current);
-    arguments.into_iter().try_for_each(|argument| check_argument(b, argument, level))?;
+    arguments.clone().try_for_each(|argument| check_argument(b, argument, level))?;
+    let has_subquery = |argument: &Expr| argument.any(&mut |expr| matches!(expr.kind, ExprKind::Subquery(_)));
+    if (level + 1..=current).any(|inner| !b.scopes.at(inner).common_tables.is_empty())
+        && arguments.into_iter().any(has_subquery)
+    {
+        return Err(error_at(position, ErrorKind::NotSupported, "outer-level aggregate cannot use a nested CTE"));
+    }
     let clause = b.scopes.at(level).clause;
     if !clause.allows_aggregates() {
         return Err(error_at(position, ErrorKind::Grouping, format!("{what} are not allowed in {}", clause.name())));

@@ -82,7 +82,11 @@ impl<'a> Binder<'a> {
     /// Clones an expression, and counts the clone towards the size of the statement.
     pub fn duplicate(&mut self, expr: &Expr) -> Result<Expr> {
         self.charge(size(expr))?;
-        Ok(expr.clone())
+        match expr.kind {
+            // An earlier copy may have determined the parameter's type.
+            ExprKind::Parameter(index) => self.parameters.reference(index as u32 + 1, expr.position),
+            _ => Ok(expr.clone()),
+        }
     }
 
     /// Runs `bind` in the scope of a new query.

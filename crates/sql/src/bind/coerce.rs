@@ -265,7 +265,15 @@ pub(super) fn unify(b: &mut Binder<'_>, exprs: &mut [&mut Expr], construct: &str
     })?;
     let row = common_row(exprs.iter().map(|expr| &expr.ty));
     for expr in exprs.iter_mut() {
-        **expr = implicitly(b, std::mem::take(*expr), id, construct)?;
+        **expr = match expr.ty.id {
+            TypeId::UNKNOWN => explicitly(
+                b,
+                std::mem::take(*expr),
+                &Type { id, modifier: NO_MODIFIER, row: row.clone() },
+                expr.position,
+            )?,
+            _ => implicitly(b, std::mem::take(*expr), id, construct)?,
+        };
     }
     let modifier = exprs.first().map_or(NO_MODIFIER, |first| first.ty.modifier);
     let same_modifier = exprs.iter().all(|expr| expr.ty.modifier == modifier);

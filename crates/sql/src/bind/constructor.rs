@@ -4,6 +4,7 @@ use super::binder::{Binder, error_at};
 use super::query::Target;
 use super::{coerce, column_name, expr, indirection, reference};
 use crate::algebra::{Expr, ExprKind};
+use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ExprKind as Syntax, PathStep, Position};
 use crate::types::{Array, Field, RowType, Type};
 use atoll_model::{Error, ErrorKind, Result};
@@ -72,8 +73,14 @@ pub(super) fn row_of(fields: Vec<Expr>, position: Position) -> Result<Expr> {
 
 pub(super) fn named_row(fields: Vec<Target>, position: Position) -> Result<Expr> {
     check_width(fields.len(), "ROW expressions")?;
-    let (fields, values) =
-        fields.into_iter().map(|Target { name, expr }| (Field { name, ty: expr.ty.clone() }, expr)).unzip();
+    let (fields, values) = fields
+        .into_iter()
+        .map(|Target { name, expr }| {
+            // A row value stores an untyped literal as text.
+            let ty = if expr.ty.id == TypeId::UNKNOWN { TypeId::TEXT.into() } else { expr.ty.clone() };
+            (Field { name, ty }, expr)
+        })
+        .unzip();
     let row = RowType { fields };
     if !fits(&row, MAX_ROW_DEPTH, &mut { MAX_NESTED_FIELDS }) {
         return Err(error_at(position, ErrorKind::StatementTooComplex, "row value has too many nested fields"));

@@ -116,7 +116,10 @@ fn check_merge(merge: &tree::Merge) -> Result<()> {
 
 fn merge_action(b: &mut Binder<'_>, table: &TargetTable, action: &MergeAction) -> Result<Action> {
     Ok(match action {
-        MergeAction::Nothing => Action::Nothing,
+        MergeAction::Nothing => {
+            b.accesses[table.access].select.get_or_insert_default();
+            Action::Nothing
+        }
         MergeAction::Delete => {
             b.accesses[table.access].delete = true;
             Action::Delete

@@ -177,7 +177,11 @@ pub(super) fn table_item(b: &mut Binder<'_>, table: &Arc<Table>, access: Option<
         (info.origin, info.access) = (Some((Arc::clone(table), index)), access);
     }
     let named = table.columns.iter().map(|column| column.name.clone()).zip(columns.iter().copied());
-    Item { table: Some(Arc::clone(table)), ..Item::new(Some(table.name.clone()), named.collect()) }
+    Item {
+        table: Some(Arc::clone(table)),
+        row_source: Some(Arc::clone(table)),
+        ..Item::new(Some(table.name.clone()), named.collect())
+    }
 }
 
 pub(super) fn scan(b: &mut Binder<'_>, table: &Arc<Table>, access: usize) -> (Scan, Item) {

@@ -108,13 +108,7 @@ fn output_name(expr: &Expr) -> Option<Name> {
 fn fields(b: &Binder<'_>, expr: &mut Expr, definitions: &[ColumnType]) -> Result<Option<Vec<Field>>> {
     let message = match (expr.ty.id == TypeId::RECORD, &expr.ty.row, definitions) {
         (false, _, []) => return Ok(None),
-        (true, Some(row), []) => {
-            let typed = |field: &Field| match field.ty.id {
-                TypeId::UNKNOWN => Field { name: field.name.clone(), ty: TypeId::TEXT.into() },
-                _ => field.clone(),
-            };
-            return Ok(Some(row.fields.iter().map(typed).collect()));
-        }
+        (true, Some(row), []) => return Ok(Some(row.fields.clone())),
         (true, None, []) => "a column definition list is required for functions returning \"record\"",
         (false, ..) => "a column definition list is only allowed for functions returning \"record\"",
         (true, ..) if output_name(expr).is_some() => {

@@ -147,9 +147,10 @@ impl Grouping {
         let mut grouping = Grouping { keys: Vec::new(), declared: indexes.len(), sets, dependent };
         for index in indexes {
             let expr = &mut targets[index].expr;
-            let position = expr.position;
-            let column = grouping.add_key(b, std::mem::take(expr));
-            *expr = b.columns.reference(column, position);
+            let column = grouping.add_key(b, expr.clone());
+            if varies(b, expr) || expr.as_column().is_none() {
+                *expr = b.columns.reference(column, expr.position);
+            }
         }
         Ok(grouping)
     }
@@ -168,8 +169,12 @@ impl Grouping {
 
     /// Within a subquery, only keys that are plain columns are recognized.
     fn replace(&mut self, b: &mut Binder<'_>, expr: &mut Expr, in_subquery: bool) -> Result<()> {
-        let can_match = !in_subquery && !matches!(expr.kind, ExprKind::Constant(_) | ExprKind::Parameter(_));
-        if can_match && let Some((column, _)) = self.keys.iter().find(|(_, key)| key == expr) {
+        let definition = |key: &Expr| b.columns.info(key.as_column()?).definition.as_ref();
+        let is_match = |(_, key): &&(ColumnId, Expr)| key == expr || definition(key) == Some(expr);
+        if !in_subquery
+            && varies(b, expr)
+            && let Some((column, _)) = self.keys.iter().find(is_match)
+        {
             expr.kind = ExprKind::Column(*column);
             return Ok(());
         }
@@ -247,6 +252,16 @@ impl Grouping {
             input.into(),
             Box::new(Aggregate { keys: self.keys, sets: self.sets, calls, groupings }),
         ))
+    }
+}
+
+/// Returns false for a constant, a parameter and a column of an enclosing query. They keep their value in a grouping
+/// set that omits them.
+fn varies(b: &Binder<'_>, expr: &Expr) -> bool {
+    match expr.kind {
+        ExprKind::Constant(_) | ExprKind::Parameter(_) => false,
+        ExprKind::Column(column) => b.columns.info(column).level == b.scopes.level(),
+        _ => true,
     }
 }
 

@@ -46,8 +46,7 @@ pub(super) fn field(mut record: Expr, index: usize) -> Expr {
     let position = record.position;
     match &mut record.kind {
         ExprKind::Row(values) => values.swap_remove(index),
-        // A row value stores an untyped literal as text.
-        _ if ty.id == TypeId::UNKNOWN => Expr::new(ExprKind::Field(Box::new(record), index), TypeId::TEXT, position),
+
         _ => Expr::new(ExprKind::Field(Box::new(record), index), ty, position),
     }
 }

@@ -50,8 +50,12 @@ fn single_row(b: &mut Binder<'_>, list: &ColumnList<'_>, row: &[tree::Expr]) -> 
 }
 
 fn several_rows(b: &mut Binder<'_>, list: &ColumnList<'_>, rows: &[Vec<tree::Expr>]) -> Result<(Relation, Vec<Expr>)> {
-    let rows = clause::within(b, Clause::Values, |b| query::value_rows(rows, |row| assign::values(b, row)))?;
-    let rows = rows.into_iter().map(|row| list.complete_row(b, row, false)).collect::<Result<_>>()?;
+    let rows = clause::within(b, Clause::Values, |b| {
+        query::value_rows(rows, |row| {
+            let values = assign::values(b, row)?;
+            Ok((values.len(), list.complete_row(b, values, false)?))
+        })
+    })?;
     let columns = from::new_row(b, &list.table.table);
     let row = columns.iter().map(|column| b.columns.reference(*column, Position::default())).collect();
     Ok((Relation::Values { columns, rows }, row))

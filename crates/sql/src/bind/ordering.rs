@@ -2,9 +2,10 @@
 //!
 //! Invariant: a key that is not in the select list is appended to the targets, after the visible ones.
 
-use super::binder::{Binder, error_at};
+use super::binder::{Binder, Role, error_at};
 use super::clause::{self, Clause};
 use super::query::{Output, Target};
+use super::set_calls::{self, Stages};
 use super::{coerce, operator};
 use crate::algebra::{ColumnId, Expr, Limit, Order, Relation, RowLock, SortKey};
 use crate::catalog::TypeId;
@@ -94,7 +95,7 @@ pub(super) fn without_variables(
     construct: &str,
 ) -> Result<Expr> {
     let expr = clause::bind_in(b, clause, syntax)?;
-    if b.columns.is_read_by(&expr, b.scopes.level(), super::binder::Role::Input) {
+    if b.columns.is_read_by(&expr, b.scopes.level(), Role::Input) {
         let message = format!("argument of {construct} must not contain variables");
         return Err(error_at(syntax.position, ErrorKind::InvalidColumnReference, message));
     }
@@ -151,11 +152,17 @@ impl Ordering {
     pub fn apply(
         self,
         b: &mut Binder<'_>,
-        relation: Relation,
+        mut relation: Relation,
+        mut set_calls: Stages,
         mut targets: Vec<Target>,
         mut locks: Vec<RowLock>,
     ) -> Output {
         let keys = self.sort.iter().map(|(index, _)| *index).chain(self.distinct.iter().flatten().copied());
+        // As in PostgreSQL, set-returning functions run after sorting and DISTINCT ON if no key depends on one.
+        let needs_set_call = |index: usize| b.columns.is_read_by(&targets[index].expr, b.scopes.level(), Role::Set);
+        if self.sort.is_empty() || keys.clone().any(needs_set_call) {
+            relation = set_calls::join(relation, std::mem::take(&mut set_calls));
+        }
         let (mut relation, columns) = compute(b, relation, &mut targets, keys);
         if !self.sort.is_empty() {
             let keys =
@@ -165,6 +172,7 @@ impl Ordering {
         if let Some(keys) = &self.distinct {
             relation = Relation::Distinct(relation.into(), keys.iter().map(|index| columns[index]).collect());
         }
+        relation = set_calls::join(relation, set_calls);
         if self.takes_locks && !locks.is_empty() {
             relation = Relation::Lock(relation.into(), std::mem::take(&mut locks));
         }

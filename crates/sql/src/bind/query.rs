@@ -8,6 +8,7 @@ use super::clause::{self, Clause};
 use super::locking::{self, LockRequest};
 use super::ordering::Ordering;
 use super::scope::Item;
+use super::set_calls::Stages;
 use super::{coerce, constructor, recursion, reference, select, with};
 use crate::algebra::{ColumnId, CommonTable, Expr, Relation, RowLock, SetOperation, SetOperator};
 use crate::syntax::tree::{self, Name, Position, QueryBody};
@@ -113,20 +114,20 @@ fn order(b: &mut Binder<'_>, query: &tree::Query, relation: Relation, item: Item
         )
         .detail("Only result column names can be used, not expressions or functions."));
     }
-    Ok(ordering.apply(b, relation, targets, Vec::new()))
+    Ok(ordering.apply(b, relation, Stages::default(), targets, Vec::new()))
 }
 
 type NamedColumns = Vec<(Name, ColumnId)>;
 
-/// Binds the rows of VALUES, which must have the same length. `bind_row` binds one of them.
-pub(super) fn value_rows<T>(
+/// Binds the rows of VALUES, which must have the same length. `bind_row` binds one, and also returns its length.
+pub(super) fn value_rows(
     rows: &[Vec<tree::Expr>],
-    mut bind_row: impl FnMut(&[tree::Expr]) -> Result<Vec<T>>,
-) -> Result<Vec<Vec<T>>> {
-    let mut bound: Vec<Vec<T>> = Vec::with_capacity(rows.len());
+    mut bind_row: impl FnMut(&[tree::Expr]) -> Result<(usize, Vec<Expr>)>,
+) -> Result<Vec<Vec<Expr>>> {
+    let (mut bound, mut first_length) = (Vec::with_capacity(rows.len()), None);
     for row in rows {
-        let values = bind_row(row)?;
-        if bound.first().is_some_and(|first| first.len() != values.len()) {
+        let (length, values) = bind_row(row)?;
+        if *first_length.get_or_insert(length) != length {
             let position = row.first().map(|expr| expr.position).unwrap_or_default();
             return Err(error_at(position, ErrorKind::Syntax, "VALUES lists must all be the same length"));
         }
@@ -136,7 +137,9 @@ pub(super) fn value_rows<T>(
 }
 
 fn values(b: &mut Binder<'_>, rows: &[Vec<tree::Expr>]) -> Result<(Relation, NamedColumns)> {
-    let mut rows = clause::within(b, Clause::Values, |b| value_rows(rows, |row| constructor::expand_list(b, row)))?;
+    let mut rows = clause::within(b, Clause::Values, |b| {
+        value_rows(rows, |row| constructor::expand_list(b, row).map(|row| (row.len(), row)))
+    })?;
     let mut named = Vec::new();
     for index in 0..rows.first().map_or(0, Vec::len) {
         let mut column: Vec<&mut Expr> = rows.iter_mut().map(|row| &mut row[index]).collect();

@@ -4,7 +4,7 @@ use super::binder::{Binder, error_at};
 use super::query::Target;
 use super::scope::{Item, Visibility};
 use super::{constructor, indirection, type_name};
-use crate::algebra::{ColumnId, Expr, ExprKind, Test};
+use crate::algebra::{ColumnId, Conversion, Expr, ExprKind, Test};
 use crate::syntax::tree::{Name, Position};
 use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result};
@@ -47,7 +47,11 @@ fn row_of_item(b: &mut Binder<'_>, item: &Item, position: Position) -> Result<Ex
     if item.scalar {
         return Ok(fields.remove(0).expr);
     }
-    let row = constructor::named_row(fields, position)?;
+    let mut row = constructor::named_row(fields, position)?;
+    if let Some(own_type) = item.row_source.as_ref().map(|table| table.row_type()).filter(|ty| *ty != row.ty) {
+        let aliased_type = std::mem::replace(&mut row.ty, own_type);
+        row = Expr::new(ExprKind::Convert(Conversion::Relabel, Box::new(row)), aliased_type, position);
+    }
     Ok(match item.presence {
         Some(presence) => unless_null(b.columns.reference(presence, position), row),
         None => row,

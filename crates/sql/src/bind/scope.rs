@@ -11,6 +11,7 @@ use super::window::Windows;
 use super::with::CommonTableEntry;
 use crate::algebra::{ColumnId, Table};
 use crate::syntax::tree::{Name, Position};
+
 use atoll_model::{Error, ErrorKind, Result};
 use std::sync::Arc;
 
@@ -29,6 +30,8 @@ pub(super) struct Item {
     pub visibility: Visibility,
     /// A column that is NULL exactly where an outer join found no row of this item.
     pub presence: Option<ColumnId>,
+    /// The table or view, even if it has an alias. Its whole-row values keep its own column names.
+    pub row_source: Option<Arc<Table>>,
     /// True for a function that returns a scalar. The item's name then stands for its only column.
     pub scalar: bool,
 }
@@ -54,6 +57,7 @@ impl Item {
             unqualified: true,
             visibility,
             presence: None,
+            row_source: None,
             scalar: false,
         }
     }
@@ -152,6 +156,10 @@ impl Scopes {
 
     pub fn current(&mut self) -> &mut QueryScope {
         self.at(self.level())
+    }
+
+    pub fn all(&mut self) -> impl Iterator<Item = &mut QueryScope> {
+        self.0.iter_mut()
     }
 
     /// Returns the visible queries with their levels, from the current one outwards.

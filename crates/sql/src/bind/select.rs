@@ -5,7 +5,8 @@ use super::clause::{self, Clause};
 use super::grouping::{self, GroupBy, Grouping};
 use super::ordering::Ordering;
 use super::query::{Output, Target};
-use super::{constructor, from, set_calls, window};
+use super::set_calls::{self, Stages};
+use super::{constructor, from, window};
 use crate::algebra::{Expr, Relation};
 use crate::syntax::tree;
 use atoll_model::{ErrorKind, Result};
@@ -25,8 +26,8 @@ pub(super) fn bind(b: &mut Binder<'_>, query: &tree::Query, select: &tree::Selec
     let ordering = Ordering::bind(b, query, select.distinct.as_deref(), &mut targets, visible)?;
     let group_by = grouping::bind(b, select, &mut targets, visible)?;
     check_locks(b, select)?;
-    let relation = compute(b, relation.filter(filter), group_by, having, &mut targets)?;
-    Ok(ordering.apply(b, relation, targets, locks))
+    let (relation, set_calls) = compute(b, relation.filter(filter), group_by, having, &mut targets)?;
+    Ok(ordering.apply(b, relation, set_calls, targets, locks))
 }
 
 /// Checks that each result row of a query with a locking clause corresponds to table rows.
@@ -44,14 +45,14 @@ fn check_locks(b: &mut Binder<'_>, select: &tree::Select) -> Result<()> {
     scope.locks.check_names()
 }
 
-/// Adds the operators that compute the aggregates, window functions and set-returning functions of the targets.
+/// Adds the operators for aggregates and window functions. Also returns the set-returning functions that remain.
 fn compute(
     b: &mut Binder<'_>,
     mut relation: Relation,
     group_by: GroupBy,
     mut having: Option<Expr>,
     targets: &mut [Target],
-) -> Result<Relation> {
+) -> Result<(Relation, Stages)> {
     let mut grouping = None;
     if !group_by.is_empty() || having.is_some() || !b.scopes.current().aggregates.is_empty() {
         let keys = group_by.keys().map(|index| &targets[index].expr);
@@ -78,5 +79,5 @@ fn compute(
         window.for_each_input_mut(&mut |input| *input = mem::take(&mut relation));
         relation = window;
     }
-    Ok(set_calls::join(relation, after_windows))
+    Ok((relation, after_windows))
 }

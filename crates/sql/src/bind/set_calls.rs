@@ -58,6 +58,7 @@ pub(super) fn bind(b: &mut Binder<'_>, expr: Expr) -> Result<Expr> {
 }
 
 /// The calls to join, from the innermost to the outermost.
+#[derive(Default)]
 pub(super) struct Stages(Vec<Vec<TableFunction>>);
 
 /// Returns the calls that `exprs` depend on and that have not been evaluated. `grouping` rewrites their arguments.

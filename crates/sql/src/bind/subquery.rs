@@ -3,7 +3,7 @@
 use super::binder::{Binder, error_at};
 use super::comparison::{self, Operand};
 use super::query::{self, Output};
-use super::{coerce, constructor};
+use super::{coerce, constructor, indirection};
 use crate::algebra::{ColumnId, Expr, ExprKind, Relation, Subquery, SubqueryKind};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, Position, QualifiedName};
@@ -138,10 +138,28 @@ pub(super) fn quantified(
     query: &tree::Query,
 ) -> Result<Expr> {
     let mut rows = Rows::bind(b, query, syntax.position)?;
-    let fields = Operand::bind(b, left)?.into_fields();
+    let mut fields = Operand::bind(b, left)?.into_fields();
+    let once = extract_volatile(&mut fields, syntax.position)?;
     let condition = rows.compare(b, operator, fields)?;
     let kind = if all { SubqueryKind::All } else { SubqueryKind::Any };
-    Ok(rows.finish(b, kind, condition, TypeId::BOOL.into(), Some(syntax)))
+    let test = rows.finish(b, kind, condition, TypeId::BOOL.into(), Some(syntax));
+    Ok(match once {
+        Some(row) => Expr::new(ExprKind::Let(Box::new(row), Box::new(test)), TypeId::BOOL, syntax.position),
+        None => test,
+    })
+}
+
+/// Moves the volatile fields into a row value, so that they are evaluated once instead of for each row of a subquery.
+fn extract_volatile(fields: &mut [Expr], position: Position) -> Result<Option<Expr>> {
+    let mut volatile: Vec<&mut Expr> = fields.iter_mut().filter(|field| field.is_volatile()).collect();
+    if volatile.is_empty() {
+        return Ok(None);
+    }
+    let row = constructor::row_of(volatile.iter_mut().map(|field| std::mem::take(*field)).collect(), position)?;
+    for (index, field) in volatile.into_iter().enumerate() {
+        *field = indirection::field(Expr::new(ExprKind::Operand, row.ty.clone(), position), index);
+    }
+    Ok(Some(row))
 }
 
 /// Binds `(fields) operator (query)`.

@@ -75,7 +75,11 @@ fn bind_in_dependency_order(b: &mut Binder<'_>, tables: &[tree::CommonTable]) ->
                 continue;
             }
             let id = entry.id;
+            let referenced: Vec<bool> = recursive_references(b).map(|flag| *flag).collect();
             let attempt = define(b, &tables[index], id, is_recursive[index].then_some(index));
+            if attempt.is_err() {
+                recursive_references(b).zip(referenced).for_each(|(flag, before)| *flag = before);
+            }
             let entries = &mut b.scopes.current().common_tables;
             let needed = entries.iter().position(|entry| matches!(entry.state, State::Needed));
             needed.into_iter().chain([index]).for_each(|reset| entries[reset].state = State::Unbound);
@@ -95,6 +99,14 @@ fn bind_in_dependency_order(b: &mut Binder<'_>, tables: &[tree::CommonTable]) ->
         }
     }
     Ok(bound)
+}
+
+/// Returns, for each enclosing recursive term, whether it has read its table. An abandoned attempt does not count.
+fn recursive_references<'b>(b: &'b mut Binder<'_>) -> impl Iterator<Item = &'b mut bool> {
+    b.scopes.all().flat_map(|scope| &mut scope.common_tables).filter_map(|entry| match &mut entry.state {
+        State::InRecursiveTerm { referenced, .. } => Some(referenced),
+        _ => None,
+    })
 }
 
 /// Binds one common table. `recursive` is the index of its entry if it refers to itself.

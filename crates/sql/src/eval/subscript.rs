@@ -38,7 +38,7 @@ pub(super) fn assign<'a>(
         }
         (Some(element), Subscripts::Slice(list)) => match (bounds(m, list)?.ok_or_else(null_subscript)?, value) {
             (bounds, Datum::Array(source)) => Ok(array(element).set_slice(&bounds, &source)?.into()),
-            _ => Ok(old),
+            _ => Ok(array(element).into()),
         },
     }
 }
