@@ -92,7 +92,11 @@ fn upsert(g: &mut Generator, target: &Source) -> String {
             let values = target.references.iter().cloned().chain(qualified("excluded", &target.columns));
             let scope = Scope::new(values.collect(), &[]);
             let key = g.pick(&["(id)", "ON CONSTRAINT t0_pkey"]);
-            format!(" ON CONFLICT {key} DO UPDATE SET {}{}", assignments(g, target, &scope), where_clause(g, &scope, 1))
+            format!(
+                " ON CONFLICT {key} DO UPDATE SET {}{}",
+                assignments(g, target, &scope, true),
+                where_clause(g, &scope, 1)
+            )
         }
     };
     format!("INSERT INTO {} VALUES {}{action}", target.sql, rows.join(", "))
@@ -100,14 +104,14 @@ fn upsert(g: &mut Generator, target: &Source) -> String {
 
 /// The new values use only the target, so they do not depend on which row of FROM it is joined with.
 fn update(g: &mut Generator, target: &Source) -> String {
-    let set = assignments(g, target, &Scope::new(target.references.clone(), &[]));
+    let set = assignments(g, target, &Scope::new(target.references.clone(), &[]), true);
     format!("UPDATE {} SET {set}{}", target.sql, row_selection(g, target, "FROM"))
 }
 
 /// Returns assignments to columns other than `id`.
-fn assignments(g: &mut Generator, target: &Source, scope: &Scope) -> String {
+fn assignments(g: &mut Generator, target: &Source, scope: &Scope, may_use_subquery: bool) -> String {
     let columns = g.subset(&target.columns[1..], 2);
-    if g.chance(15) {
+    if g.chance(15) && may_use_subquery {
         return format!("({}) = ({})", column_list(&columns), query::single_row(g, &columns, &scope.all(), 0));
     }
     let assign = |column: &Column| {
@@ -144,7 +148,8 @@ fn merge(g: &mut Generator, target: &Source, has_key: bool) -> String {
         let action = match g.below(6) {
             0 => "DO NOTHING".to_owned(),
             1 if is_matched => "DELETE".to_owned(),
-            _ if is_matched => format!("UPDATE SET {}", assignments(g, target, scope)),
+            // PostgreSQL 15 fails or crashes if several clauses assign from a subquery.
+            _ if is_matched => format!("UPDATE SET {}", assignments(g, target, scope, remaining == 0)),
             _ => {
                 let columns = g.subset(&target.columns, 3);
                 let values: Vec<String> = columns.iter().map(|column| expr(g, column.ty, scope, 1)).collect();

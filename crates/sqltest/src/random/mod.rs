@@ -57,7 +57,9 @@ pub fn run(reference: &Reference, seeds: Range<u64>) -> Result<Report, Error> {
 
 fn program(seed: u64) -> Program {
     let mut program = if seed.is_multiple_of(8) { Program::new(seed) } else { Program::name_resolution(seed) };
-    if !seed.is_multiple_of(4) {
+    // The test database has no foreign keys.
+    let has_foreign_key = program.statements.iter().any(|statement| statement.sql.contains("REFERENCES"));
+    if has_foreign_key || !seed.is_multiple_of(4) {
         // A program has no other constructor. This one permits the shrinker to cut parts out of a statement.
         program.statements = typed_statements(seed);
     }
