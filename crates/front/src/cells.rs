@@ -348,7 +348,8 @@ mod tests {
             write_text(&ty, column.cell(0), &atoll_model::Zone::UTC, &mut text);
             assert_eq!(String::from_utf8_lossy(&text), expected, "{}", array.data_type());
             let mut binary = Vec::new();
-            write_binary(&ty, column.cell(0), &mut binary).expect("the type has a binary format");
+            write_binary(&ty, column.cell(0), &atoll_model::Zone::UTC, &mut binary)
+                .expect("the type has a binary format");
             assert!(matches!(column.cell(1), Cell::Null), "{}", array.data_type());
         }
     }

@@ -6,6 +6,8 @@
 use crate::cells::{Cell, List, item_type};
 use atoll_model::text::{self, Inet, Interval};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Zone};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::{Datum, Settings};
 
 /// Days from 1970-01-01 to PostgreSQL's epoch, 2000-01-01.
 pub(crate) const PG_EPOCH_DAYS: i32 = 10_957;
@@ -78,7 +80,7 @@ fn mismatch(ty: &SqlType, cell: Cell<'_>) -> Error {
 ///
 /// # Errors
 /// 22003 if the value is out of range for `ty`, and `Internal` if it has a different type.
-pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, out: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {
     let out_of_range = || Error::new(ErrorKind::NumericOutOfRange, format!("{ty} out of range"));
     match (ty, cell) {
         (_, Cell::Null) => {}
@@ -121,9 +123,20 @@ pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, out: &mut Vec<u8>) -> R
         (SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json, cell) => {
             write_text(ty, cell, &Zone::UTC, out);
         }
-        (SqlType::Array(_), Cell::List(items)) => write_binary_array(ty, items, out)?,
+        (SqlType::Array(_), Cell::List(items)) => write_binary_array(ty, items, zone, out)?,
+        (_, Cell::Text(v)) => write_binary_from_text(ty.pg_oid(), v, zone, out)?,
         _ => return Err(mismatch(ty, cell)),
     }
+    Ok(())
+}
+
+/// Writes the binary format of a value that is given in its text format.
+///
+/// # Errors
+/// The input errors of the type.
+pub(crate) fn write_binary_from_text(oid: u32, text: &str, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {
+    let ty = TypeId::from_oid(oid).ok_or_else(|| Error::internal(format!("result column has unknown type {oid}")))?;
+    Datum::parse(text, &ty.into(), &Settings::with_zone(zone)?)?.encode(out);
     Ok(())
 }
 
@@ -175,7 +188,7 @@ fn write_numeric(v: i128, scale: i8, out: &mut Vec<u8>) {
     }
 }
 
-fn write_binary_array(ty: &SqlType, items: List<'_>, out: &mut Vec<u8>) -> Result<()> {
+fn write_binary_array(ty: &SqlType, items: List<'_>, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {
     let mut dimensions = Vec::new();
     let mut leaf = item_type(ty);
     let mut level = items;
@@ -183,7 +196,7 @@ fn write_binary_array(ty: &SqlType, items: List<'_>, out: &mut Vec<u8>) -> Resul
         loop {
             dimensions.push(level.len());
             match (leaf, level.iter().next()) {
-                (SqlType::Array(inner), Some(Cell::List(next))) => (leaf, level) = (inner, next),
+                (_, Some(Cell::List(next))) => (leaf, level) = (item_type(leaf), next),
                 (SqlType::Array(_), _) => {
                     return Err(Error::unsupported(
                         "nested arrays with NULL or empty elements are not supported in binary format",
@@ -207,19 +220,26 @@ fn write_binary_array(ty: &SqlType, items: List<'_>, out: &mut Vec<u8>) -> Resul
     }
     let mut nulls = false;
     if !dimensions.is_empty() {
-        write_elements(leaf, items, &dimensions, &mut nulls, out)?;
+        write_elements(leaf, items, &dimensions, &mut nulls, zone, out)?;
     }
     out[null_flag_offset + 3] = u8::from(nulls);
     Ok(())
 }
 
-fn write_elements(leaf: &SqlType, items: List<'_>, shape: &[usize], nulls: &mut bool, out: &mut Vec<u8>) -> Result<()> {
+fn write_elements(
+    leaf: &SqlType,
+    items: List<'_>,
+    shape: &[usize],
+    nulls: &mut bool,
+    zone: &Zone,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     if shape.first() != Some(&items.len()) {
         return Err(Error::unsupported("nested arrays of different lengths are not supported in binary format"));
     }
     for cell in items.iter() {
         match cell {
-            Cell::List(inner) => write_elements(leaf, inner, &shape[1..], nulls, out)?,
+            Cell::List(inner) => write_elements(leaf, inner, &shape[1..], nulls, zone, out)?,
             _ if shape.len() > 1 => {
                 return Err(Error::unsupported("nested arrays with NULL elements are not supported in binary format"));
             }
@@ -227,7 +247,7 @@ fn write_elements(leaf: &SqlType, items: List<'_>, shape: &[usize], nulls: &mut 
                 *nulls = true;
                 out.extend_from_slice(&(-1i32).to_be_bytes());
             }
-            cell => write_length_prefixed(out, |out| write_binary(leaf, cell, out))?,
+            cell => write_length_prefixed(out, |out| write_binary(leaf, cell, zone, out))?,
         }
     }
     Ok(())
@@ -274,7 +294,7 @@ fn put_i32(n: usize, out: &mut Vec<u8>) {
 }
 
 /// Writes the output of `body`, prefixed with its length.
-fn write_length_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
+pub(crate) fn write_length_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
     let length_offset = out.len();
     out.extend_from_slice(&[0; 4]);
     body(out)?;
@@ -299,6 +319,6 @@ pub(crate) fn write_field(ty: &SqlType, cell: Cell<'_>, format: Format, zone: &Z
             write_text(ty, cell, zone, out);
             Ok(())
         }
-        Format::Binary => write_binary(ty, cell, out),
+        Format::Binary => write_binary(ty, cell, zone, out),
     })
 }

@@ -290,7 +290,7 @@ mod tests {
         #[test]
         fn text_and_binary_formats_round_trip((ty, value) in scalar()) {
             let mut binary = Vec::new();
-            write_binary(&ty, Cell::from(&value), &mut binary).map_err(|e| TestCaseError::fail(e.to_string()))?;
+            write_binary(&ty, Cell::from(&value), &Zone::UTC, &mut binary).map_err(|e| TestCaseError::fail(e.to_string()))?;
             let mut text = Vec::new();
             write_text(&ty, Cell::from(&value), &Zone::UTC, &mut text);
             prop_assert_eq!(decode(&ty, Format::Binary, Some(&binary), &Zone::UTC).ok(), Some(value.clone()));
@@ -299,7 +299,7 @@ mod tests {
             let array_type = SqlType::Array(Box::new(ty));
             let array = Value::Array(vec![value.clone(), Value::Null, value]);
             let mut binary = Vec::new();
-            write_binary(&array_type, Cell::from(&array), &mut binary).map_err(|e| TestCaseError::fail(e.to_string()))?;
+            write_binary(&array_type, Cell::from(&array), &Zone::UTC, &mut binary).map_err(|e| TestCaseError::fail(e.to_string()))?;
             let mut text = Vec::new();
             write_text(&array_type, Cell::from(&array), &Zone::UTC, &mut text);
             prop_assert_eq!(decode(&array_type, Format::Binary, Some(&binary), &Zone::UTC).ok(), Some(array.clone()));
@@ -341,7 +341,8 @@ mod tests {
             let scale = literal.split_once('.').map_or(0, |(_, f)| f.len() as i8);
             let (v, s) = text::parse_numeric(literal, Some((38, scale))).expect("valid numeric literal");
             let mut out = Vec::new();
-            write_binary(&SqlType::Numeric(Some((38, scale))), Cell::Numeric(v, s), &mut out).expect("encodes");
+            write_binary(&SqlType::Numeric(Some((38, scale))), Cell::Numeric(v, s), &Zone::UTC, &mut out)
+                .expect("encodes");
             let hex: String = out.iter().map(|b| format!("{b:02x}")).collect();
             assert_eq!(hex, expected, "{literal}");
         }

@@ -330,17 +330,19 @@ impl fmt::Debug for Parsed {
 pub struct ResultColumn {
     /// The column's name.
     pub name: String,
-    /// The column's SQL type.
+    /// The column's SQL type. A value that has no other representation, such as an infinite date, is given as its text.
     pub ty: SqlType,
     /// True for a system catalog column that is a `bigint` or `bigint[]` internally but is reported to clients as `oid`
     /// or `oid[]`.
     pub is_oid: bool,
+    /// For a `text` column that holds the text format of a type without an [`SqlType`], that type's object ID.
+    pub text_of_type: Option<u32>,
 }
 
 impl ResultColumn {
     /// Creates a column that is not an OID.
     pub fn new(name: impl Into<String>, ty: SqlType) -> Self {
-        ResultColumn { name: name.into(), ty, is_oid: false }
+        ResultColumn { name: name.into(), ty, is_oid: false, text_of_type: None }
     }
 }
 
@@ -373,7 +375,7 @@ pub enum Execution {
     Batches {
         /// The columns, as in [`Prepared::columns`]. They correspond to the fields of each batch.
         columns: Vec<ResultColumn>,
-        /// Arrow schema of every batch.
+        /// Arrow schema of every batch. It is empty if the batches can differ, because some hold values as text.
         schema: SchemaRef,
         /// The rows.
         stream: BatchStream,

@@ -18,6 +18,7 @@ mod metrics;
 mod pg;
 mod privileges;
 mod read;
+mod row;
 mod rows;
 mod session;
 mod syntax;

@@ -3,6 +3,8 @@
 //! Invariant: every recursion whose depth depends on user input has a depth limit and calls [`grow`] at each level.
 
 use std::ops::{Deref, DerefMut};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 /// The stack space that one level of recursion may use. It suffices to drop a syntax tree of the maximum depth.
 const RED_ZONE: usize = 1 << 20;
@@ -46,5 +48,16 @@ impl<T: Default + Clone> Clone for Child<T> {
 impl<T: Default> Drop for Child<T> {
     fn drop(&mut self) {
         grow(|| *self.0 = T::default());
+    }
+}
+
+/// A future that is polled through [`grow`], for recursion in asynchronous code.
+pub(crate) struct Growing<'f, T>(pub Pin<Box<dyn Future<Output = T> + Send + 'f>>);
+
+impl<T> Future for Growing<'_, T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        grow(|| self.0.as_mut().poll(context))
     }
 }

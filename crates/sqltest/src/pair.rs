@@ -3,7 +3,7 @@
 //! Invariant: the comparison is exact. It covers the text of each value, the names and types of the columns, the
 //! command tag, and the SQLSTATE.
 
-use crate::database::PUSH_DOWN_SETTING;
+use crate::database::OPTIMIZE_SETTING;
 use crate::reference::Reference;
 use crate::report::Verdict;
 use crate::server::TestServer;
@@ -43,7 +43,7 @@ impl Pair {
         for &pushes_down in push_down {
             let server = TestServer::start(0)?;
             let mut client = server.connect()?;
-            client.query(&format!("SET {PUSH_DOWN_SETTING} = '{}'", if pushes_down { "on" } else { "off" }))?;
+            client.query(&format!("SET {OPTIMIZE_SETTING} = '{}'", if pushes_down { "on" } else { "off" }))?;
             candidates.push(Candidate { client, pushes_down, _server: server });
         }
         Ok(Pair { reference: reference.connect()?, candidates, settings: String::new() })

@@ -220,3 +220,12 @@ fn cached_results_are_correct_over_mixed_engines() {
     let sites = [postgres_database(&mut postgres), mariadb_database(&mut mariadb), embedded()];
     check_result_cache(sites, "cached_results_are_correct_over_mixed_engines");
 }
+
+/// By default, the planner runs most of the generated queries.
+#[test]
+fn on_the_row_executor() {
+    let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
+    let sites = [embedded(), postgres_database(&mut postgres), mariadb_database(&mut mariadb)];
+    let atoll = Atoll::start().with_setting("SET atoll.executor = rows");
+    compare_on_server(&atoll, sites, &GENERAL_PROGRAMS, "on_the_row_executor", external_sites_budget());
+}

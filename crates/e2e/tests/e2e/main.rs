@@ -46,6 +46,7 @@ mod redis;
 mod releases;
 mod resource_limits;
 mod rest;
+mod row_executor;
 mod s3;
 mod site_deadlocks;
 mod site_failover;

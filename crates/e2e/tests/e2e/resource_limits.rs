@@ -42,25 +42,29 @@ fn deeply_nested_calls_and_ranges_work() {
     assert_eq!(select(nested(30, "CASE WHEN n = 1 THEN 7 ELSE ", "0", " END")), ["7", "0", "0"]);
 }
 
+/// The planner would copy an operand at each level of these statements.
 #[test]
-fn exponential_statements_are_rejected() {
+fn exponential_statements_run_on_the_row_executor_or_are_rejected() {
     let (_atoll, mut client) = start();
-    for expr in [
-        nested(30, "coalesce(", "n", ", 0)"),
-        nested(25, "abs(CASE WHEN b THEN ", "n", " END)"),
-        nested(30, "(", "b", " = ANY ('{t}'))"),
-        nested(30, "(", "b", " <> ALL (ARRAY[b]))"),
-        nested(30, "(", "b", " IN (SELECT b FROM t))"),
-        nested(30, "(", "b", " BETWEEN SYMMETRIC true AND false)"),
-        nested(30, "position(", "s", ", 'a')"),
-        nested(22, "(SELECT ", "1", ")"),
+    for (expr, equivalent) in [
+        (nested(30, "coalesce(", "n", ", 0)"), "coalesce(n, 0)"),
+        (nested(25, "abs(CASE WHEN b THEN ", "n", " END)"), "CASE WHEN b THEN n END"),
+        (nested(30, "(", "b", " = ANY ('{t}'))"), "b"),
+        (nested(30, "(", "b", " <> ALL (ARRAY[b]))"), "b"),
+        (nested(30, "(", "b", " IN (SELECT b FROM t))"), "b OR NOT b"),
+        (nested(30, "(", "b", " BETWEEN SYMMETRIC true AND false)"), "b OR NOT b"),
+        (nested(22, "(SELECT ", "1", ")"), "1"),
     ] {
-        assert_too_large(&mut client, &format!("SELECT {expr} AS v FROM t"));
+        let mut select = |expr: &str| rows(&mut client, &format!("SELECT {expr} AS v FROM t ORDER BY id"));
+        assert_eq!(select(&expr), select(equivalent), "{expr}");
     }
-    assert_too_large(&mut client, &format!("UPDATE t SET n = {}", nested(30, "coalesce(", "n", ", 0)")));
-    assert_too_large(&mut client, &doubling_cte_query(40));
     let doubled_column = nested(25, "(SELECT n + n AS n FROM ", "t", ") q");
-    assert_too_large(&mut client, &format!("SELECT n FROM {doubled_column} WHERE n > 0"));
+    assert_eq!(rows(&mut client, &format!("SELECT min(n) FROM {doubled_column} WHERE n > 0")), ["33554432"]);
+    // Each level holds twice the rows of the one before it.
+    let wide_rows = doubling_cte_query(40).replacen("SELECT n FROM t", "SELECT repeat('x', 1000000) AS n", 1);
+    assert_eq!(expect_sql_error(&mut client, &wide_rows).0, "53200");
+    // Only the planner has this form of the function.
+    assert_too_large(&mut client, &format!("SELECT {} AS v FROM t", nested(30, "position(", "s", ", 'a')")));
 }
 
 #[test]
@@ -92,7 +96,7 @@ fn huge_results_are_rejected_before_they_are_built() {
         assert_too_large(&mut client, &format!("SELECT {expr} AS v FROM t"));
     }
     for sql in [
-        "SELECT max(repeat('x', 1000000 + g)) FROM generate_series(1, 8000) g",
+        "SELECT max(repeat('x', 1000000 + g)) FROM generate_series(1, 80000) g",
         "WITH w AS (SELECT random() AS r FROM generate_series(1, 100000000)) SELECT count(*) FROM w a, w b",
     ] {
         assert_too_large(&mut client, sql);

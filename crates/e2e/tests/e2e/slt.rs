@@ -228,3 +228,22 @@ fn without_small_plans() {
         Vec::new,
     );
 }
+
+/// Runs the scripts on the row executor, which would otherwise get only the statements that suit it.
+#[test]
+fn on_the_row_executor() {
+    on_fresh_servers(Layout::Hash, Protocol::Simple, || Atoll::start().with_setting(ROW_EXECUTOR), Vec::new);
+}
+
+#[test]
+fn on_the_row_executor_with_mixed_engines() {
+    let (mut postgres, mut mariadb) = (PostgreSql::start(), mariadb());
+    on_fresh_servers(
+        Layout::Engines,
+        Protocol::Extended,
+        || Atoll::start().with_setting(ROW_EXECUTOR),
+        || vec![postgres_database(&mut postgres), mariadb_database(&mut mariadb)],
+    );
+}
+
+const ROW_EXECUTOR: &str = "SET atoll.executor = rows";

@@ -20,6 +20,9 @@ pub(super) fn write(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>
         Cell::Text(v) if matches!(ty, SqlType::Json | SqlType::Jsonb) && text::check_json(v).is_ok() => {
             out.extend_from_slice(v.as_bytes());
         }
+        Cell::Text(v) if matches!(ty, SqlType::Numeric(_)) && v.ends_with(|c: char| c.is_ascii_digit()) => {
+            out.extend_from_slice(v.as_bytes());
+        }
         Cell::Text(v) => write_string(v, out),
         Cell::Timestamp(_) => {
             let mut formatted = Vec::new();

@@ -5,7 +5,7 @@
 
 use super::frontend::Formats;
 use crate::cells::Cell;
-use crate::encode::{Format, write_field, write_oids};
+use crate::encode::{Format, write_binary_from_text, write_field, write_length_prefixed, write_oids};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Zone};
 use atoll_ports::session::{CopyFormat, Notice, ResultColumn, TransactionStatus};
 use std::borrow::Cow;
@@ -152,7 +152,7 @@ pub(super) fn row_description(out: &mut Vec<u8>, columns: &[ResultColumn], forma
             let oid = match &column.ty {
                 SqlType::Array(_) if column.is_oid => OID_ARRAY,
                 _ if column.is_oid => OID,
-                ty => ty.pg_oid(),
+                ty => column.text_of_type.unwrap_or_else(|| ty.pg_oid()),
             };
             o.extend_from_slice(&oid.to_be_bytes());
             let (size, modifier) = if oid == OID { (4, -1) } else { size_and_modifier(&column.ty) };
@@ -203,6 +203,8 @@ pub(super) fn data_row<'a>(
     for (i, (cell, column)) in cells.zip(columns).enumerate() {
         let written = if column.is_oid && formats.of(i) == Format::Binary {
             write_oids(cell, out)
+        } else if let (Some(oid), Cell::Text(text), Format::Binary) = (column.text_of_type, cell, formats.of(i)) {
+            write_length_prefixed(out, |out| write_binary_from_text(oid, text, zone, out))
         } else {
             write_field(&column.ty, cell, formats.of(i), zone, out)
         };

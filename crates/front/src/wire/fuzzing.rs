@@ -393,7 +393,7 @@ fn check_parameter(ty: &SqlType, bytes: &[u8]) {
             "{ty}: {value:?} formatted as {formatted} decodes to {again:?}"
         );
         let mut out = vec![];
-        match write_binary(ty, Cell::from(&value), &mut out) {
+        match write_binary(ty, Cell::from(&value), &Zone::UTC, &mut out) {
             Ok(()) => {
                 let again = decode(ty, Format::Binary, Some(&out), &Zone::UTC);
                 assert!(

@@ -228,7 +228,8 @@ pub fn bind(statement: &Statement, catalog: &Catalog, state: &SessionState) -> R
         | Statement::SetOwner { .. }
         | Statement::ReassignOwned { .. }
         | Statement::DropOwned { .. } => return Ok(None),
-        Statement::CreateTable(_)
+        Statement::RowsOnly
+        | Statement::CreateTable(_)
         | Statement::Vacuum { .. }
         | Statement::Analyze { .. }
         | Statement::Verify { .. }

@@ -173,11 +173,7 @@ fn numeric(n: i128, scale: i8, limits: Option<(u8, i8)>) -> Result<Value> {
         && scale > target_scale
         && text::rescale(n, scale, target_scale).and_then(|r| text::rescale(r, target_scale, scale)) != Some(n)
     {
-        return Err(Error::new(
-            ErrorKind::NumericOutOfRange,
-            format!("unconstrained numeric supports at most {UNCONSTRAINED_SCALE} digits after the decimal point"),
-        )
-        .hint("Declare the column as numeric(precision, scale), or round the value."));
+        return Err(too_many_digits());
     }
     let n = text::rescale(n, scale, target_scale).ok_or_else(|| out_of_range(&to))?;
     if !text::fits_precision(n, precision) {
@@ -187,6 +183,15 @@ fn numeric(n: i128, scale: i8, limits: Option<(u8, i8)>) -> Result<Value> {
         )));
     }
     Ok(Value::Numeric(n, target_scale))
+}
+
+/// Returns the error for a value with more fractional digits than a `numeric` column without a scale stores.
+pub(crate) fn too_many_digits() -> Error {
+    Error::new(
+        ErrorKind::NumericOutOfRange,
+        format!("unconstrained numeric supports at most {UNCONSTRAINED_SCALE} digits after the decimal point"),
+    )
+    .hint("Declare the column as numeric(precision, scale), or round the value.")
 }
 
 fn float_to_integer(f: f64, to: &SqlType) -> Result<Value> {

@@ -282,6 +282,13 @@ pub(crate) fn is_cheap(statement: &Insert, catalog: &Catalog) -> bool {
     if target_table(catalog, name).map_or(true, |table| table.columns.iter().any(has_computed_default)) {
         return false;
     }
+    let is_short =
+        |query: &Query| matches!(query.body.as_ref(), SetExpr::Values(values) if values.rows.len() <= MAX_CHEAP_ROWS);
+    statement.source.as_deref().is_some_and(is_short) && has_plain_values(statement)
+}
+
+/// Returns true if an INSERT has only literals, parameters and `now()`, and neither ON CONFLICT nor RETURNING.
+pub(crate) fn has_plain_values(statement: &Insert) -> bool {
     let Some(query) = &statement.source else { return false };
     let SetExpr::Values(values) = query.body.as_ref() else { return false };
     let is_simple = |expr: &Expr| {
@@ -291,7 +298,6 @@ pub(crate) fn is_cheap(statement: &Insert, catalog: &Catalog) -> bool {
     has_no_clauses
         && statement.on.is_none()
         && statement.returning.is_none()
-        && values.rows.len() <= MAX_CHEAP_ROWS
         && values.rows.iter().all(|row| row.content.iter().all(is_simple))
 }
 

@@ -18,7 +18,7 @@ pub(crate) mod with;
 
 pub(crate) use change::{delete, target_query_sql, update};
 pub(crate) use defaults::fill as fill_defaults;
-pub(crate) use insert::{insert, insert_rows};
+pub(crate) use insert::{has_plain_values, insert, insert_rows};
 pub(crate) use with::{changes_rows, dml_body, run};
 
 use crate::pg::parse::Statement;

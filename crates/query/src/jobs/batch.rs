@@ -199,12 +199,11 @@ pub(super) async fn run(
     match session.execute(&prepared, values).await? {
         Execution::Done { rows, .. } => Ok(StatementOutput { rows: vec![], count: rows.unwrap_or_default() }),
         Execution::Rows { rows, .. } => Ok(StatementOutput { count: rows.len() as u64, rows }),
-        Execution::Batches { schema, stream, .. } => {
-            let types = types_of(&schema)?;
+        Execution::Batches { stream, .. } => {
             let batches: Vec<_> = stream.try_collect().await?;
             let mut outcome = StatementOutput::default();
             for batch in &batches {
-                outcome.rows.extend(rows::from_batch(batch, &types)?);
+                outcome.rows.extend(rows::from_batch(batch, &types_of(batch.schema_ref())?)?);
             }
             Ok(outcome)
         }

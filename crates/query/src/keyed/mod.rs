@@ -136,6 +136,11 @@ impl Plan {
         }
     }
 
+    /// Returns true if the statement computes nothing beyond sums and products.
+    pub(crate) fn is_simple(&self) -> bool {
+        !matches!(&self.action, Action::Update(update) if update.formulas.is_none())
+    }
+
     /// Returns true if the statement is read-only.
     pub(crate) fn is_read_only(&self) -> bool {
         matches!(self.action, Action::Select { .. })

@@ -15,6 +15,8 @@ pub(crate) mod uuids;
 pub(crate) mod zones;
 
 pub use catalogs::schemas;
+pub(crate) use functions::definitions::unqualified_name;
+pub(crate) use functions::{ADVISORY_FUNCTIONS, VERSION};
 pub(crate) use functions::{AdvisoryCall, AdvisoryScope, OID, VECTOR, VectorArrays, vectors_as_text};
 pub use functions::{
     SessionAccess, SessionHooks, expression_depends_on_session, operators, plan_depends_on_session, register,

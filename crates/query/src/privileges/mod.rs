@@ -22,6 +22,7 @@ pub(crate) use grants::bind;
 
 use crate::pg::parse::Statement;
 use atoll_model::{Catalog, Error, ErrorKind, NamedObject, Privileges, RelationId, Result, Securable, Zone};
+use atoll_sql::algebra::TableAccess;
 use needs::{Need, Wanted};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -110,16 +111,21 @@ impl SuperuserCache {
 pub(crate) struct PrivilegeCheckCache(Mutex<Option<(AuthorizationContext, Arc<str>)>>);
 
 impl PrivilegeCheckCache {
-    /// Checks a statement, unless it has already passed for this context and role.
+    /// Runs a statement's check, unless it has already passed for this context and role.
     ///
     /// # Errors
     /// `InsufficientPrivilege`.
-    pub(crate) fn check(&self, statement: &Statement, context: &AuthorizationContext, role: &Arc<str>) -> Result<()> {
+    pub(crate) fn check(
+        &self,
+        context: &AuthorizationContext,
+        role: &Arc<str>,
+        check: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
         let cached = |(f, r): &(AuthorizationContext, Arc<str>)| f.is_same(context) && r == role;
         if self.0.lock().as_ref().is_some_and(cached) {
             return Ok(());
         }
-        check(statement, context, role)?;
+        check()?;
         *self.0.lock() = Some((context.clone(), role.clone()));
         Ok(())
     }
@@ -129,8 +135,30 @@ impl PrivilegeCheckCache {
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-fn check(statement: &Statement, context: &AuthorizationContext, role: &str) -> Result<()> {
+pub(crate) fn check(statement: &Statement, context: &AuthorizationContext, role: &str) -> Result<()> {
     check_requirements(&needs::of(&context.snapshot, statement), context, role, &mut BTreeSet::new())
+}
+
+/// Like [`check`], for the tables and views that the row executor's binder has recorded.
+///
+/// # Errors
+/// `InsufficientPrivilege`.
+pub(crate) fn check_accesses(accesses: &[TableAccess], context: &AuthorizationContext, role: &str) -> Result<()> {
+    for access in accesses {
+        let owner_of = |oid| context.catalog_for(RelationId(oid)).owner_of(RelationId(oid));
+        let (id, role) = (RelationId(access.table.oid), access.view.as_ref().map_or(role, |view| owner_of(view.oid)));
+        let granted = context.catalog_for(id).privileges_of(role, Securable::Relation(id));
+        let uses = [
+            (access.select.is_some(), Privileges::SELECT),
+            (access.insert.is_some(), Privileges::INSERT),
+            (access.update.is_some(), Privileges::UPDATE),
+            (access.delete, Privileges::DELETE),
+        ];
+        if uses.into_iter().any(|(is_used, privilege)| is_used && !granted.contains(privilege)) {
+            return Err(permission_denied(&context.snapshot, &access.table.name));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that a role may read everything that a stored query reads.

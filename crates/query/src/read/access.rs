@@ -39,12 +39,19 @@ impl AccessPath {
     /// primary key. An index with only a range condition is used only if the range is bounded on both sides, because
     /// each index entry costs a row lookup.
     pub(crate) fn choose(table: &Table, domains: &Domains, rows: u64) -> Self {
-        let mut best = Self::for_key(&table.key, None, domains).unwrap_or_else(Self::full_scan);
+        Self::choose_within(table, domains, rows, MAX_RANGES)
+    }
+
+    /// Like [`AccessPath::choose`], with at most `max_ranges` key ranges.
+    pub(crate) fn choose_within(table: &Table, domains: &Domains, rows: u64, max_ranges: usize) -> Self {
+        let mut best = Self::for_key_within(&table.key, None, domains, max_ranges).unwrap_or_else(Self::full_scan);
         if best.equality_columns == table.key.len() {
             return AccessPath { unique: true, ..best };
         }
         for index in &table.indexes {
-            let Some(access) = Self::for_key(&index.columns, Some(index.id), domains) else { continue };
+            let Some(access) = Self::for_key_within(&index.columns, Some(index.id), domains, max_ranges) else {
+                continue;
+            };
             let is_unique_match = index.unique && access.equality_columns == index.columns.len();
             let bounded_both_sides =
                 access.ranges.iter().all(|r| r.lower != Bound::Unbounded && r.upper != Bound::Unbounded);
@@ -72,13 +79,22 @@ impl AccessPath {
     /// Returns the access path over the key `columns` that the domains select, or `None` if they do not restrict that
     /// key.
     pub(crate) fn for_key(columns: &[ColumnId], index: Option<IndexId>, domains: &Domains) -> Option<Self> {
+        Self::for_key_within(columns, index, domains, MAX_RANGES)
+    }
+
+    fn for_key_within(
+        columns: &[ColumnId],
+        index: Option<IndexId>,
+        domains: &Domains,
+        max_ranges: usize,
+    ) -> Option<Self> {
         let mut prefixes: Vec<Vec<Value>> = vec![vec![]];
         let mut equality_columns = 0;
         let mut trailing_range = None;
         for column in columns {
             match domains.iter().find(|(c, _)| c == column).map(|(_, d)| d) {
                 Some(Domain::Values(values))
-                    if values.iter().all(|v| !v.is_null()) && prefixes.len() * values.len() <= MAX_RANGES =>
+                    if values.iter().all(|v| !v.is_null()) && prefixes.len() * values.len() <= max_ranges =>
                 {
                     let mut values = values.clone();
                     values.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));

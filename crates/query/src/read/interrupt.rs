@@ -48,7 +48,8 @@ impl Interrupt {
         PLANNING.scope(self, work)
     }
 
-    fn check(&self) -> Result<()> {
+    /// Fails if the statement was cancelled or has timed out.
+    pub(crate) fn check(&self) -> Result<()> {
         let message = if self.canceller.is_cancelled() {
             "canceling statement due to user request"
         } else if self.deadline.is_some_and(|d| Instant::now() >= d) {

@@ -52,6 +52,7 @@ mod testing;
 mod tests;
 mod workspace;
 
+pub(crate) use access::AccessPath;
 pub(crate) use advice::FilterColumns;
 pub(crate) use apply::{ARRAY as ARRAY_FUNCTION, NAME as APPLY_FUNCTION};
 pub(crate) use catalog::{PUBLIC, with_row_override};
@@ -64,6 +65,7 @@ pub(crate) use interrupt::{Interrupt, check_planning};
 pub(crate) use localize::table_of;
 pub(crate) use order::pull_up_sorts as keep_order;
 pub(crate) use per_fragment_aggregate::PerFragmentAggregate;
+pub(crate) use predicate::narrow as narrow_domain;
 pub(crate) use relations::rewritten;
 pub(crate) use small::SmallPlan;
 pub(crate) use table::AtollTable;

@@ -229,12 +229,22 @@ impl SessionAccess for SessionView {
     }
 
     fn next_value(&self, sequence: &Sequence) -> Result<i64> {
-        self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::UPDATE))?;
-        let value = block_on_in_function(self.cluster.sequences().next_values(sequence.id, 1))?;
-        let mut last = self.sequences.lock();
-        last.by_sequence.insert(sequence.id, value);
-        last.last = Some(value);
-        Ok(value)
+        block_on_in_function(self.advance_sequence(sequence))
+    }
+
+    fn advance_sequence<'a>(&'a self, sequence: &'a Sequence) -> BoxFuture<'a, Result<i64>> {
+        Box::pin(async move {
+            self.check_sequence_privilege(sequence, Privileges::USAGE.union(Privileges::UPDATE))?;
+            let value = self.cluster.sequences().next_values(sequence.id, 1).await?;
+            self.record_sequence_value(sequence.id, value);
+            Ok(value)
+        })
+    }
+
+    fn record_sequence_value(&self, sequence: RelationId, value: i64) {
+        let mut values = self.sequences.lock();
+        values.by_sequence.insert(sequence, value);
+        values.last = Some(value);
     }
 
     fn current_value(&self, sequence: &Sequence) -> Result<i64> {
@@ -255,12 +265,18 @@ impl SessionAccess for SessionView {
     }
 
     fn set_value(&self, sequence: &Sequence, value: i64, called: bool) -> Result<()> {
-        self.check_sequence_privilege(sequence, Privileges::UPDATE)?;
-        block_on_in_function(self.cluster.sequences().set_sequence(sequence.id, value, called))?;
-        if called {
-            self.sequences.lock().by_sequence.insert(sequence.id, value);
-        }
-        Ok(())
+        block_on_in_function(self.position_sequence(sequence, value, called))
+    }
+
+    fn position_sequence<'a>(&'a self, sequence: &'a Sequence, value: i64, called: bool) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.check_sequence_privilege(sequence, Privileges::UPDATE)?;
+            self.cluster.sequences().set_sequence(sequence.id, value, called).await?;
+            if called {
+                self.sequences.lock().by_sequence.insert(sequence.id, value);
+            }
+            Ok(())
+        })
     }
 
     fn resolve_transaction(&self, name: &str, commit: bool) -> Result<u64> {

@@ -15,6 +15,7 @@ use crate::pg::parse::Statement;
 use crate::pg::rewrite::names;
 use crate::privileges::{Identity, PrivilegeCheckCache};
 use crate::read::{self, Engine};
+use crate::row::RowPlan;
 use crate::syntax::{self, fold};
 use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType, Table};
 use atoll_ports::session::ResultColumn;
@@ -56,6 +57,8 @@ pub(crate) struct Bound {
     optimized_query: Mutex<Option<Arc<OptimizedQuery>>>,
     /// The memoized policy for caching this statement's results.
     pub(super) cache_policy: CachePolicyMemo,
+    /// The row executor's plan for a statement that the planner runs.
+    pub(super) alternative: Option<Arc<RowPlan>>,
 }
 
 /// The execution path of a statement.
@@ -66,6 +69,8 @@ pub(crate) enum Kind {
     Keyed(keyed::Plan),
     /// INSERT, UPDATE, DELETE.
     Dml,
+    /// A query or a change that the row executor runs.
+    Rows(Arc<RowPlan>),
     /// EXPLAIN.
     Explain,
     /// COPY.
@@ -76,7 +81,46 @@ pub(crate) enum Kind {
     Control,
 }
 
+impl Kind {
+    /// Returns true for a query or a change.
+    pub(super) fn uses_rows(&self) -> bool {
+        matches!(self, Kind::Query | Kind::Keyed(_) | Kind::Dml | Kind::Rows(_))
+    }
+}
+
 impl Bound {
+    pub(super) fn new(
+        statement: Arc<Statement>,
+        kind: Kind,
+        param_types: Arc<[SqlType]>,
+        identity: &Identity,
+    ) -> Bound {
+        Bound {
+            statement,
+            kind,
+            param_types,
+            oid_params: vec![],
+            has_locking_clause: false,
+            materializes_ctes: false,
+            identity: identity.clone(),
+            privilege_check: PrivilegeCheckCache::default(),
+            casts_parameters: false,
+            stats_entry: Mutex::default(),
+            optimized_query: Mutex::default(),
+            cache_policy: CachePolicyMemo::default(),
+            alternative: None,
+        }
+    }
+
+    pub(super) fn for_rows(statement: Arc<Statement>, plan: Arc<RowPlan>, identity: &Identity) -> Bound {
+        let (param_types, has_locking_clause) = (plan.parameter_types.as_slice().into(), plan.locks_rows);
+        Bound { has_locking_clause, ..Bound::new(statement, Kind::Rows(plan), param_types, identity) }
+    }
+
+    pub(super) fn with_alternative(self, plan: Arc<RowPlan>) -> Bound {
+        Bound { alternative: Some(plan), ..self }
+    }
+
     /// Returns the optimized plan with the statement's parameter values substituted.
     ///
     /// # Errors
@@ -263,10 +307,7 @@ impl Binder<'_> {
                     Kind::Control
                 }
                 ast if super::control::is_control(ast) => Kind::Control,
-                Ast::Merge(_) => {
-                    return Err(Error::unsupported("MERGE is not supported")
-                        .hint("Use INSERT ... ON CONFLICT, or UPDATE and INSERT in one transaction."));
-                }
+                Ast::Merge(_) => return Err(Error::unsupported("the planner does not run MERGE")),
                 _ => Kind::Ddl,
             },
             other if super::control::is_atoll_control(other) => {
@@ -298,21 +339,20 @@ impl Binder<'_> {
         let oid_params = describe::oid_parameters(&statement);
         Ok((
             Bound {
-                statement,
-                kind,
-                param_types,
                 oid_params,
                 has_locking_clause,
                 materializes_ctes,
-                identity: self.identity.clone(),
-                privilege_check: PrivilegeCheckCache::default(),
-                stats_entry: Mutex::default(),
                 casts_parameters,
                 optimized_query: Mutex::new(cached),
-                cache_policy: CachePolicyMemo::default(),
+                ..Bound::new(statement, kind, param_types, self.identity)
             },
             columns,
         ))
+    }
+
+    /// Returns true if a query reads one row by its key.
+    pub(super) fn is_keyed(&self, statement: &Statement) -> bool {
+        matches!(self.try_keyed_plan(statement, &mut BTreeMap::new()), Ok(Some(_)))
     }
 
     /// Tries to bind the statement as a keyed plan. Updates `inferred` only on success.

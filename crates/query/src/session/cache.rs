@@ -235,8 +235,11 @@ impl SqlSession {
     ) -> Result<Option<CacheLookup>> {
         let session_ttl = self.settings.cache_ttl();
         let catalog = txn.catalog();
-        let is_query =
-            matches!(&bound.kind, Kind::Query) || matches!(&bound.kind, Kind::Keyed(plan) if plan.is_read_only());
+        let is_query = match &bound.kind {
+            Kind::Keyed(plan) => plan.is_read_only(),
+            Kind::Rows(plan) => !plan.writes(),
+            kind => matches!(kind, Kind::Query),
+        };
         if session_ttl.is_some_and(|session_ttl| session_ttl.is_zero())
             || session_ttl.is_none() && catalog.cache_ttls.is_empty()
             || !is_query
@@ -276,19 +279,20 @@ impl SqlSession {
         {
             return Ok(*memo_policy);
         }
-        let dependencies = match bound.statement.as_ref() {
-            crate::pg::parse::Statement::Sql(ast) if matches!(**ast, Ast::Query(_)) => {
-                self.query_dependencies(catalog, ast)?
+        let tables = match (&bound.kind, bound.statement.as_ref()) {
+            (Kind::Rows(plan), _) => plan.dependencies(),
+            (_, crate::pg::parse::Statement::Sql(ast)) if matches!(**ast, Ast::Query(_)) => {
+                self.query_dependencies(catalog, ast)?.map(|dependencies| dependencies.tables)
             }
             _ => None,
         };
-        let policy = dependencies.map(|dependencies| {
+        let policy = tables.map(|ids| {
             let ttl = |id| catalog.cache_ttls.get(id).copied().map(Duration::from_secs);
             let is_external_database =
                 |site| catalog.sites.get(site).is_some_and(|site| site.engine != SiteEngine::Embedded);
-            let tables = dependencies.tables.iter().filter_map(|id| catalog.tables.get(id));
+            let tables = ids.iter().filter_map(|id| catalog.tables.get(id));
             CachePolicy {
-                table_ttl: dependencies.tables.iter().map(ttl).min().flatten(),
+                table_ttl: ids.iter().map(ttl).min().flatten(),
                 reads_external_database: tables
                     .flat_map(|table| &table.fragments)
                     .flat_map(|fragment| &fragment.replicas)

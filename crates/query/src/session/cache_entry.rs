@@ -6,6 +6,7 @@
 use super::cache::{CachedResult, CachedRows};
 use atoll_model::{Catalog, RelationId, Row, SiteId};
 use atoll_ports::cluster::{FragmentRef, FragmentVersion};
+use datafusion::arrow::array::RecordBatch;
 use datafusion::arrow::ipc::reader::StreamReader;
 use datafusion::arrow::ipc::writer::StreamWriter;
 use std::hash::{DefaultHasher, Hasher as _};
@@ -34,6 +35,9 @@ pub(super) fn encode(key: &str, result: &CachedResult) -> Option<Vec<u8>> {
     serde_json::from_slice::<EntryHeader>(&bytes).ok().filter(|parsed| *parsed == head)?;
     bytes.push(b'\n');
     if let CachedRows::Batches(schema, batches) = &result.rows {
+        // The format has one schema for all batches.
+        let schema = batches.first().map_or(schema, RecordBatch::schema_ref);
+        batches.iter().all(|batch| batch.schema_ref() == schema).then_some(())?;
         let mut writer = StreamWriter::try_new(&mut bytes, schema).ok()?;
         batches.iter().try_for_each(|batch| writer.write(batch)).and_then(|()| writer.finish()).ok()?;
     }

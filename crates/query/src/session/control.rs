@@ -280,7 +280,8 @@ impl SqlSession {
                 let declared =
                     data_types.iter().map(|t| crate::ddl::sql_type(t).map(Some)).collect::<Result<Vec<_>>>()?;
                 let inner = Arc::new(Statement::Sql(statement.clone()));
-                let prepared = self.bind(statement.to_string().into(), inner, &declared).await?;
+                let text = crate::pg::parse::inner_statement(sql).unwrap_or_else(|| statement.to_string());
+                let prepared = self.bind(text.into(), inner, &declared).await?;
                 Arc::make_mut(&mut self.sql_prepared).insert(name, NamedStatement::new(prepared, sql.clone()));
                 done("PREPARE")
             }

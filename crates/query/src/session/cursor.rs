@@ -4,14 +4,14 @@
 //! the query. Any other statement may write or take a newer snapshot, so the remaining rows are first materialized, up
 //! to a size limit.
 
-use super::bound::{self, Bound};
+use super::bound::{self, Bound, Kind};
 use super::{SqlSession, transaction};
 use crate::pg::parse::Statement;
 use crate::syntax::fold;
 use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
 use atoll_ports::session::{BatchStream, Execution, ResultColumn};
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::sql::sqlparser::ast::{
     Declare, DeclareType, FetchDirection, Ident, Statement as Ast, Value as Literal, ValueWithSpan,
 };
@@ -49,6 +49,10 @@ pub(crate) struct Cursor {
     /// The number of savepoints that existed when the cursor was declared. Rolling back to one of them closes the
     /// cursor.
     savepoint_depth: usize,
+    /// True if the query locks its rows as they are fetched, and has read them all once it has produced one.
+    locks_lazily: bool,
+    /// True once the query has produced a row.
+    has_started: bool,
 }
 
 impl Cursor {
@@ -81,6 +85,7 @@ impl Cursor {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
         let Some(unread) = &mut self.unread else { return Ok(None) };
         let batch = unread.try_next().await?;
+        self.has_started = true;
         if batch.is_none() {
             self.unread = None;
         }
@@ -90,7 +95,9 @@ impl Cursor {
     /// Reads all remaining rows into memory, so that later changes are not visible.
     async fn materialize(&mut self) -> Result<()> {
         let mut bytes: usize = self.buffered.iter().map(RecordBatch::get_array_memory_size).sum();
-        while let Some(batch) = self.next().await? {
+        while !(self.locks_lazily && self.has_started)
+            && let Some(batch) = self.next().await?
+        {
             bytes += batch.get_array_memory_size();
             if bytes > MAX_MATERIALIZED_BYTES {
                 return Err(Error::new(
@@ -158,13 +165,26 @@ impl SqlSession {
         self.authorize(declaration, txn.catalog())?;
         let tree = Arc::new(Statement::Sql(Box::new(Ast::Query(query.clone()))));
         let declared: Vec<Option<SqlType>> = declaration.param_types.iter().cloned().map(Some).collect();
-        let prepared = self.bind(query.to_string().into(), tree, &declared).await?;
+        let text = crate::pg::parse::inner_statement(sql).unwrap_or_else(|| query.to_string());
+        let prepared = self.bind(text.into(), tree, &declared).await?;
         let bound = prepared
             .plan
             .clone()
             .downcast::<Bound>()
             .map_err(|_| Error::internal("statement was prepared by a different engine"))?;
-        let (schema, stream) = match self.query(&txn, &bound, &prepared, params.to_vec()).await? {
+        self.authorize(&bound, txn.catalog())?;
+        let (execution, locks_lazily) = match &bound.kind {
+            Kind::Rows(plan) => {
+                let (columns, stream) =
+                    (prepared.columns.clone(), self.open_row_cursor(&txn, plan, &prepared, params)?);
+                (
+                    Execution::Batches { columns, schema: Arc::new(Schema::empty()), stream, tag: "SELECT" },
+                    !hold && plan.reads_before_locking(),
+                )
+            }
+            _ => (self.query(&txn, &bound, &prepared, params.to_vec()).await?, false),
+        };
+        let (schema, stream) = match execution {
             Execution::Batches { schema, stream, .. } => (schema, stream),
             Execution::Rows { columns, rows, .. } => {
                 let types: Vec<_> = columns.iter().map(|c| c.ty.clone()).collect();
@@ -174,7 +194,10 @@ impl SqlSession {
             }
             _ => return Err(Error::internal("cursor query did not return a result set")),
         };
-        let columns = bound::columns_of(&schema)?;
+        let columns = match bound.kind {
+            Kind::Rows(_) => prepared.columns.clone(),
+            _ => bound::columns_of(&schema)?,
+        };
         let savepoint_depth = self.current.savepoints();
         let (sql, declared_at, binary) = (sql.clone(), crate::clock::now(), *binary == Some(true));
         let cursor = Cursor {
@@ -188,6 +211,8 @@ impl SqlSession {
             hold,
             is_committed: false,
             savepoint_depth,
+            locks_lazily,
+            has_started: false,
         };
         self.cursors.insert(name, cursor);
         if hold && !self.current.is_explicit() {

@@ -21,7 +21,7 @@ impl SqlSession {
                 let modifies_data = match &item.statement {
                     Statement::Sql(ast) => match ast.as_ref() {
                         Ast::Query(query) => dml::changes_rows(query),
-                        Ast::Insert(_) | Ast::Update(_) | Ast::Delete(_) => true,
+                        Ast::Insert(_) | Ast::Update(_) | Ast::Delete(_) | Ast::Merge(_) => true,
                         _ => return Err(unsupported_statement()),
                     },
                     _ => return Err(unsupported_statement()),
@@ -41,5 +41,5 @@ impl SqlSession {
 }
 
 fn unsupported_statement() -> Error {
-    Error::unsupported("endpoints only support queries, INSERT, UPDATE and DELETE")
+    Error::unsupported("endpoints only support queries, INSERT, UPDATE, DELETE and MERGE")
 }

@@ -13,6 +13,7 @@ use crate::broker::ExternalServices;
 use crate::jobs::{self, Jobs};
 use crate::privileges::{Identity, SuperuserCache};
 use crate::read::{Engine, Workspace};
+use crate::row::Definitions;
 use atoll_macros::dyn_async;
 use atoll_model::{Blob, Catalog, CatalogVersion, Error, ErrorKind, RelationId, Result};
 use atoll_ports::cluster::Cluster;
@@ -72,6 +73,8 @@ pub(crate) struct EngineShared {
     initial_settings: moka::sync::Cache<StartupKey, Arc<Settings>>,
     /// Cached planner states. The value keeps the catalog alive, so that its address stays unique as a key.
     states: moka::sync::Cache<StateKey, (Arc<Catalog>, Arc<SessionState>)>,
+    /// The row executor's view of each catalog, by the catalog's address.
+    definitions: moka::sync::Cache<usize, Arc<Definitions>>,
 }
 
 impl EngineShared {
@@ -101,6 +104,10 @@ secret_key '...').",
                 }
             }
         }
+    }
+
+    pub(super) fn definitions(&self, catalog: &Arc<Catalog>) -> Arc<Definitions> {
+        self.definitions.get_with(Arc::as_ptr(catalog).addr(), || Arc::new(Definitions::new(catalog.clone())))
     }
 
     pub(super) fn state(
@@ -148,6 +155,7 @@ impl EngineShared {
             current: CurrentTransaction::default(),
             block_options: None,
             is_implicit_block: false,
+            last_parsed: None,
             sql_prepared: Arc::default(),
             protocol_prepared: Arc::default(),
             cursors: HashMap::new(),
@@ -216,6 +224,7 @@ impl SqlEngine {
             statement_stats,
             options,
             states,
+            definitions: moka::sync::Cache::new(MAX_STATES),
         }))
     }
 

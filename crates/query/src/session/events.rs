@@ -3,6 +3,7 @@
 
 use super::SqlSession;
 use super::bound::Bound as BoundStatement;
+use super::routing::Executor;
 use crate::broker::visible_columns;
 use crate::dml;
 use crate::jobs::batch_plan::BatchPlan;
@@ -181,7 +182,8 @@ impl SqlSession {
         events: &Arc<dyn TableProvider>,
     ) -> Result<()> {
         let (sql, tree) = (statement.into(), Arc::new(parse_dml(statement)?));
-        let prepared = self.bind(sql, tree, &[]).await?;
+        // Only the planner can read the events in place of the topic.
+        let prepared = self.bind_for(Executor::Planner, sql, tree, &[]).await?;
         let bound: Arc<BoundStatement> = prepared
             .plan
             .clone()

@@ -6,7 +6,7 @@
 //! its transaction fails, so the statement has no effect.
 
 use super::SqlSession;
-use super::bound::{Bound, Kind};
+use super::bound::Bound;
 use super::constants::Instance;
 use super::statement_stats::ReplicaUsage;
 use atoll_model::{Catalog, Error, ErrorKind, FragmentId, NodeId, Result};
@@ -108,7 +108,7 @@ impl SqlSession {
 /// Returns true for a query, INSERT, UPDATE or DELETE.
 fn uses_rows(prepared: &Prepared) -> bool {
     let prepared = prepared.plan.downcast_ref::<Instance>().map_or(prepared, |instance| &*instance.of);
-    prepared.plan.downcast_ref::<Bound>().is_some_and(|b| matches!(b.kind, Kind::Query | Kind::Keyed(_) | Kind::Dml))
+    prepared.plan.downcast_ref::<Bound>().is_some_and(|b| b.kind.uses_rows())
 }
 
 impl ForwardingCheck {

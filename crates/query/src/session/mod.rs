@@ -38,6 +38,8 @@ mod plans;
 mod preparing;
 mod query;
 mod role;
+mod routing;
+mod row_statement;
 mod running;
 mod session_views;
 mod set;
@@ -94,6 +96,8 @@ pub(crate) struct SqlSession {
     block_options: Option<BranchOptions>,
     /// True if several statements arrived in one query string, and so form an implicit transaction block.
     is_implicit_block: bool,
+    /// The last statement that was alone in its text, and the number of characters before it.
+    last_parsed: Option<(Arc<str>, u32)>,
     /// Statements prepared with PREPARE.
     sql_prepared: session_views::NamedStatements,
     /// Statements prepared through the client protocol.
@@ -155,9 +159,8 @@ impl SqlSession {
         self.engine.state(catalog, show_hidden, self)
     }
 
-    fn context(&self, txn: &Arc<dyn Transaction>, bound: &Bound, params: Vec<Value>) -> Result<StatementContext> {
-        let catalog = txn.catalog();
-        let access = access::SessionView {
+    fn view(&self, txn: &Arc<dyn Transaction>) -> Arc<access::SessionView> {
+        Arc::new(access::SessionView {
             clock: self.clock.clone(),
             identity: self.identity().clone(),
             process_id: self.process_id,
@@ -175,9 +178,13 @@ impl SqlSession {
             sql_prepared: self.sql_prepared.clone(),
             protocol_prepared: self.protocol_prepared.clone(),
             cursors: session_views::cursors(&self.cursors),
-        };
+        })
+    }
+
+    fn context(&self, txn: &Arc<dyn Transaction>, bound: &Bound, params: Vec<Value>) -> Result<StatementContext> {
+        let catalog = txn.catalog();
         Ok(StatementContext {
-            session_view: Arc::new(access),
+            session_view: self.view(txn),
             engine: self.engine.read_engine.clone(),
             cluster: self.engine.cluster.clone(),
             txn: txn.clone(),
@@ -290,12 +297,14 @@ impl Session for SqlSession {
             let truncated = parse::cut(name);
             self.notice("NOTICE", "42622", format!("identifier \"{name}\" will be truncated to \"{truncated}\""));
         }
+        let offset = parsed.first().map_or(0, |item| sql[..item.text.start].chars().count() as u32);
         let statement = |item: parse::Item| Parsed { sql: sql[item.text].into(), tree: Arc::new(item.statement) };
         self.is_implicit_block |= parsed.len() > 1;
         let is_cacheable = matches!(&parsed[..], [only] if only.cut.is_empty());
         let statements: Vec<Parsed> = parsed.into_iter().map(statement).collect();
         if is_cacheable {
             self.engine.plans.insert_parsed(sql, &statements[0]);
+            self.last_parsed = Some((statements[0].sql.clone(), offset));
         }
         Ok(statements)
     }
@@ -325,6 +334,7 @@ impl Session for SqlSession {
                     bound.identity == *self.identity()
                         && optimized.is_some_and(|o| o.small_plan().is_some_and(|s| s.is_likely_short()))
                 }
+                Kind::Rows(plan) => plan.is_likely_short() && plan.is_valid_for(&self.catalog(), self.identity()),
                 Kind::Control => control::is_short_control(&bound.statement),
                 Kind::Dml => bound.identity == *self.identity() && dml::is_cheap(&bound.statement, &self.catalog()),
                 _ => false,

@@ -3,7 +3,8 @@
 //! Invariants: an entry's key includes the latest committed catalog, the user and role, and the declared parameter
 //! types. Statements that see uncommitted DDL are never shared. A new catalog empties the cache.
 
-use super::bound::{Bound, Kind};
+use super::bound::Bound;
+use super::routing::Executor;
 use crate::privileges::Identity;
 use atoll_model::{Catalog, SqlType};
 use atoll_ports::session::{Parsed, Prepared};
@@ -18,6 +19,7 @@ const MAX_STATEMENT_BYTES: usize = 16 << 10;
 pub(crate) struct Key {
     catalog: usize,
     identity: Identity,
+    executor: Executor,
     sql: Arc<str>,
     declared_types: Vec<Option<SqlType>>,
 }
@@ -63,7 +65,7 @@ impl PlanCache {
         &self,
         catalog: &Arc<Catalog>,
         published: &Arc<Catalog>,
-        identity: &Identity,
+        (identity, executor): (&Identity, Executor),
         sql: &Arc<str>,
         declared: &[Option<SqlType>],
     ) -> Option<Key> {
@@ -74,7 +76,13 @@ impl PlanCache {
         if self.catalog.swap(address, Ordering::Relaxed) != address {
             self.entries.invalidate_all();
         }
-        Some(Key { catalog: address, identity: identity.clone(), sql: sql.clone(), declared_types: declared.to_vec() })
+        Some(Key {
+            catalog: address,
+            identity: identity.clone(),
+            executor,
+            sql: sql.clone(),
+            declared_types: declared.to_vec(),
+        })
     }
 
     /// Returns the cached bound statement.
@@ -84,10 +92,7 @@ impl PlanCache {
 
     /// Caches a bound statement if it is of a kind that requires planning.
     pub(crate) fn insert(&self, key: Key, catalog: &Arc<Catalog>, prepared: &Arc<Prepared>) {
-        let requires_planning = prepared
-            .plan
-            .downcast_ref::<Bound>()
-            .is_some_and(|bound| matches!(bound.kind, Kind::Query | Kind::Keyed(_) | Kind::Dml));
+        let requires_planning = prepared.plan.downcast_ref::<Bound>().is_some_and(|bound| bound.kind.uses_rows());
         if requires_planning {
             self.entries.insert(key, (catalog.clone(), prepared.clone()));
         }

@@ -5,6 +5,7 @@
 
 use super::bound::{self, Bound, Kind};
 use super::constants::{self, Instance};
+use super::routing::{Executor, Router};
 use super::{SqlSession, plans};
 use crate::pg::parse::Statement;
 use crate::read;
@@ -37,19 +38,38 @@ impl SqlSession {
         statement: Arc<Statement>,
         declared: &[Option<SqlType>],
     ) -> Result<Arc<Prepared>> {
+        self.bind_for(self.settings.executor(), sql, statement, declared).await
+    }
+
+    pub(super) async fn bind_for(
+        &mut self,
+        executor: Executor,
+        sql: Arc<str>,
+        statement: Arc<Statement>,
+        declared: &[Option<SqlType>],
+    ) -> Result<Arc<Prepared>> {
         let catalog = self.catalog();
-        let key = self.plan_key(&catalog, &sql, declared);
+        let key = self.engine.plans.key(
+            &catalog,
+            &self.engine.cluster.catalog(),
+            (self.identity(), executor),
+            &sql,
+            declared,
+        );
         if let Some(prepared) = key.as_ref().and_then(|k| self.engine.plans.get(k)) {
             return Ok(prepared);
         }
         let state = self.state(&catalog, false)?;
-        let binder = bound::Binder {
+        let planner = bound::Binder {
             engine: &self.engine.read_engine,
             state: &state,
             catalog: &catalog,
             identity: self.identity(),
         };
-        let (bound, columns) = binder.bind(statement, declared).await?;
+        let offset = self.last_parsed.as_ref().filter(|(text, _)| Arc::ptr_eq(text, &sql)).map(|(_, offset)| *offset);
+        let definitions = &self.engine.definitions(&catalog);
+        let router = Router { planner, definitions, executor, offset };
+        let (bound, columns) = router.bind(&sql, statement, declared).await?;
         if matches!(bound.kind, Kind::Dml) {
             // Type inference ignores planning errors. If planning was interrupted, the inferred types are incomplete
             // and must not be cached.
@@ -60,7 +80,10 @@ impl SqlSession {
             sql,
             param_types: bound.param_types.to_vec(),
             oid_params: bound.oid_params.clone(),
-            returns_rows: !columns.is_empty() || matches!(bound.kind, Kind::Query),
+            returns_rows: match &bound.kind {
+                Kind::Rows(plan) => plan.returns_rows(),
+                kind => !columns.is_empty() || matches!(kind, Kind::Query),
+            },
             columns,
             plan: Arc::new(bound),
         });
@@ -119,7 +142,13 @@ impl SqlSession {
         sql: &Arc<str>,
         declared: &[Option<SqlType>],
     ) -> Option<plans::Key> {
-        self.engine.plans.key(catalog, &self.engine.cluster.catalog(), self.identity(), sql, declared)
+        self.engine.plans.key(
+            catalog,
+            &self.engine.cluster.catalog(),
+            (self.identity(), self.settings.executor()),
+            sql,
+            declared,
+        )
     }
 }
 
@@ -141,5 +170,10 @@ pub(super) fn check_result_types<'t>(
 }
 
 fn declared_types(bound: &Bound) -> Vec<Option<SqlType>> {
-    bound.param_types.iter().cloned().map(Some).collect()
+    let declared = bound.param_types.iter().cloned().map(Some);
+    match &bound.kind {
+        // Text can stand for a type that clients cannot send, which must then be inferred again.
+        Kind::Rows(plan) => declared.enumerate().map(|(at, ty)| ty.filter(|_| plan.is_sent_as_itself(at))).collect(),
+        _ => declared.collect(),
+    }
 }

@@ -3,8 +3,8 @@
 //! Invariant: when a session's role is set, the session user is a member of it.
 
 use super::SqlSession;
-use super::bound::Bound;
-use crate::privileges::AuthorizationContext;
+use super::bound::{Bound, Kind};
+use crate::privileges::{self, AuthorizationContext};
 use atoll_model::{Catalog, Error, ErrorKind, Result};
 use std::sync::Arc;
 
@@ -17,7 +17,10 @@ impl SqlSession {
         if self.superuser_cache.skips_checks(&auth, role) {
             return Ok(());
         }
-        bound.privilege_check.check(&bound.statement, &auth, role)
+        bound.privilege_check.check(&auth, role, || match &bound.kind {
+            Kind::Rows(plan) => privileges::check_accesses(plan.accesses(), &auth, role),
+            _ => privileges::check(&bound.statement, &auth, role),
+        })
     }
 
     /// Returns the authorization context for a transaction that sees `catalog`.

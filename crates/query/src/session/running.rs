@@ -52,10 +52,14 @@ impl SqlSession {
         }
         // True if the statement is the first in its transaction, so a rollback loses no earlier work.
         let is_first_statement = self.current.txn().is_none();
-        let is_standalone_read = is_first_statement && matches!(bound.kind, Kind::Query) && !bound.has_locking_clause;
+        let is_standalone_read = is_first_statement
+            && match &bound.kind {
+                Kind::Rows(plan) => !plan.writes_or_locks(),
+                kind => matches!(kind, Kind::Query) && !bound.has_locking_clause,
+            };
         let mut txn = self.statement_transaction(is_standalone_read)?;
         let mut begin_result = txn.begin_statement().await;
-        if exceed_scale(&bound.param_types, &params) {
+        if !matches!(bound.kind, Kind::Rows(_)) && exceed_scale(&bound.param_types, &params) {
             operands::truncate_operands(&bound, &txn.catalog(), &mut params);
         }
         let (mut attempt, mut waiting_since) = (0, None);
@@ -116,12 +120,17 @@ impl SqlSession {
     ) -> Result<Execution> {
         let catalog = txn.catalog();
         let uses_result_cache = self.settings.cache_ttl().is_some() || !catalog.cache_ttls.is_empty();
-        self.authorize(bound, catalog)?;
+        let is_outdated = match &bound.kind {
+            Kind::Rows(plan) => !plan.is_valid_for(&catalog, self.identity()),
+            kind => matches!(kind, Kind::Query | Kind::Keyed(_)) && bound.identity != *self.identity(),
+        };
         let rebound;
         let mut bound = bound;
-        if bound.identity != *self.identity() && matches!(bound.kind, Kind::Query | Kind::Keyed(_)) {
+        if is_outdated {
             rebound = Box::pin(self.rebind(txn, prepared, bound)).await?;
             bound = &rebound;
+        } else {
+            self.authorize(bound, catalog)?;
         }
         if uses_result_cache && let Some(lookup) = self.cache_lookup(&**txn, bound, prepared, params)? {
             let engine = self.engine.clone();
@@ -158,9 +167,9 @@ impl SqlSession {
                 Some(result) => Ok(result),
                 None => Box::pin(self.rebind_and_run(txn, bound, prepared, params)).await,
             },
-            Kind::Query => Box::pin(self.query(txn, bound, prepared, params.to_vec())).await,
-            Kind::Dml => Box::pin(self.execute_dml(txn, bound, prepared, params.to_vec())).await,
-            Kind::Explain => Box::pin(self.explain(txn, bound, params.to_vec())).await,
+            Kind::Query | Kind::Dml => Box::pin(self.run_planned(txn, bound, prepared, params)).await,
+            Kind::Rows(plan) => Box::pin(self.run_rows(txn, plan, prepared, params)).await,
+            Kind::Explain => Box::pin(self.explain_any(txn, bound, prepared, params)).await,
             Kind::Copy => Box::pin(self.copy(txn, bound, params.to_vec())).await,
             Kind::Ddl => Box::pin(self.run_ddl(txn, bound, params.to_vec())).await,
             Kind::Control => Err(Error::internal("control statement reached the query executor")),
@@ -186,8 +195,26 @@ impl SqlSession {
                     .before_any_effect()
                 })
             }
-            Kind::Query => self.query(txn, &bound, prepared, params.to_vec()).await,
-            _ => self.execute_dml(txn, &bound, prepared, params.to_vec()).await,
+            Kind::Rows(plan) => self.run_rows(txn, plan, prepared, params).await,
+            _ => self.run_planned(txn, &bound, prepared, params).await,
+        }
+    }
+
+    /// Runs a query or a change through the planner.
+    async fn run_planned(
+        &mut self,
+        txn: &Arc<dyn Transaction>,
+        bound: &Arc<Bound>,
+        prepared: &Arc<Prepared>,
+        params: &[Value],
+    ) -> Result<Execution> {
+        let result = match bound.kind {
+            Kind::Query => self.query(txn, bound, prepared, params.to_vec()).await,
+            _ => self.execute_dml(txn, bound, prepared, params.to_vec()).await,
+        };
+        match result {
+            Err(error) => Box::pin(self.retry_with_rows(txn, bound, prepared, params, error)).await,
+            result => result,
         }
     }
 }
@@ -202,6 +229,7 @@ fn is_coordinator_change_error(error: &Error) -> bool {
 fn can_restart(txn: &Arc<dyn Transaction>, bound: &Bound, is_standalone_read: bool) -> bool {
     let is_single_step = match (&bound.kind, bound.statement.as_ref()) {
         (Kind::Keyed(_) | Kind::Copy, _) => true,
+        (Kind::Rows(plan), _) if plan.writes() => true,
         (Kind::Dml, Statement::Sql(ast)) => !matches!(ast.as_ref(), Ast::Query(_)),
         _ => is_standalone_read,
     };

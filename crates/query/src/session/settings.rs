@@ -6,6 +6,7 @@
 
 use super::forwarding::Forwarding;
 use super::leaderless::{ClockChange, LAST_WRITE, SESSION_CLOCK};
+use super::routing::Executor;
 use crate::privileges::Identity;
 use atoll_model::text::{DateStyle, parse_bool};
 use atoll_model::{Error, ErrorKind, Result, Zone};
@@ -35,9 +36,10 @@ const REPORTED_SETTINGS: [&str; 13] = [
 ];
 
 /// The names and defaults of all built-in settings, including those that have no effect.
-const BUILTIN_SETTINGS: [(&str, &str); 67] = [
+const BUILTIN_SETTINGS: [(&str, &str); 104] = [
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
+    ("atoll.executor", "auto"),
     ("atoll.forwarding", "on"),
     (LAST_WRITE, ""),
     ("atoll.read_consistency", "cluster"),
@@ -50,6 +52,10 @@ const BUILTIN_SETTINGS: [(&str, &str); 67] = [
     ("client_encoding", "UTF8"),
     ("client_min_messages", "notice"),
     ("constraint_exclusion", "partition"),
+    ("cpu_index_tuple_cost", "0.005"),
+    ("cpu_operator_cost", "0.0025"),
+    ("cpu_tuple_cost", "0.01"),
+    ("cursor_tuple_fraction", "0.1"),
     ("DateStyle", "ISO, MDY"),
     ("deadlock_timeout", "1s"),
     ("default_statistics_target", "100"),
@@ -59,21 +65,42 @@ const BUILTIN_SETTINGS: [(&str, &str); 67] = [
     ("default_transaction_isolation", "read committed"),
     ("default_transaction_read_only", "off"),
     ("default_with_oids", "off"),
+    ("effective_cache_size", "4GB"),
+    ("effective_io_concurrency", "1"),
+    ("enable_async_append", "on"),
     ("enable_bitmapscan", "on"),
+    ("enable_gathermerge", "on"),
+    ("enable_hashagg", "on"),
     ("enable_hashjoin", "on"),
+    ("enable_incremental_sort", "on"),
+    ("enable_indexonlyscan", "on"),
     ("enable_indexscan", "on"),
+    ("enable_material", "on"),
+    ("enable_memoize", "on"),
     ("enable_mergejoin", "on"),
     ("enable_nestloop", "on"),
+    ("enable_parallel_append", "on"),
+    ("enable_parallel_hash", "on"),
+    ("enable_partition_pruning", "on"),
+    ("enable_partitionwise_aggregate", "off"),
+    ("enable_partitionwise_join", "off"),
     ("enable_seqscan", "on"),
+    ("enable_sort", "on"),
+    ("enable_tidscan", "on"),
     ("escape_string_warning", "on"),
     ("extra_float_digits", "1"),
+    ("from_collapse_limit", "8"),
     ("geqo", "on"),
+    ("geqo_threshold", "12"),
+    ("hash_mem_multiplier", "2"),
     ("idle_in_transaction_session_timeout", "0"),
     ("in_hot_standby", "off"),
     ("integer_datetimes", "on"),
     ("IntervalStyle", "postgres"),
     ("is_superuser", "on"),
     ("jit", "off"),
+    ("jit_above_cost", "100000"),
+    ("join_collapse_limit", "8"),
     ("lc_collate", "C"),
     ("lc_ctype", "C"),
     ("lc_messages", "C"),
@@ -82,13 +109,23 @@ const BUILTIN_SETTINGS: [(&str, &str); 67] = [
     ("maintenance_work_mem", "64MB"),
     ("max_identifier_length", "63"),
     ("max_index_keys", "32"),
+    ("max_parallel_maintenance_workers", "2"),
+    ("max_parallel_workers", "8"),
+    ("max_parallel_workers_per_gather", "2"),
     ("max_prepared_transactions", "0"),
+    ("min_parallel_index_scan_size", "512kB"),
+    ("min_parallel_table_scan_size", "8MB"),
+    ("parallel_leader_participation", "on"),
+    ("parallel_setup_cost", "1000"),
+    ("parallel_tuple_cost", "0.1"),
     ("password_encryption", "scram-sha-256"),
     ("plan_cache_mode", "auto"),
     ("quote_all_identifiers", "off"),
+    ("random_page_cost", "4"),
     ("role", "none"),
     ("row_security", "on"),
     ("search_path", "\"$user\", public"),
+    ("seq_page_cost", "1"),
     ("server_encoding", "UTF8"),
     ("server_version", SERVER_VERSION),
     ("server_version_num", "150000"),
@@ -97,6 +134,7 @@ const BUILTIN_SETTINGS: [(&str, &str); 67] = [
     ("statement_timeout", "0"),
     ("synchronize_seqscans", "on"),
     ("synchronous_commit", "on"),
+    ("temp_buffers", "8MB"),
     ("TimeZone", "UTC"),
     ("transaction_deferrable", "off"),
     ("transaction_isolation", "read committed"),
@@ -160,6 +198,7 @@ struct ParsedSettings {
     forwarding: Forwarding,
     cache_ttl: Option<Duration>,
     small_plans: bool,
+    executor: Executor,
     has_request_id: bool,
     reports_writes: bool,
 }
@@ -182,6 +221,7 @@ impl ParsedSettings {
             reports_writes: values["atoll.report_writes"] == "on",
             forwarding: Forwarding::from_setting(&values["atoll.forwarding"]),
             small_plans: values["atoll.small_plans"] == "on",
+            executor: if values["atoll.executor"] == "rows" { Executor::Rows } else { Executor::Auto },
             cache_ttl: parse_duration(&values["atoll.cache_ttl"]),
         }
     }
@@ -402,6 +442,7 @@ impl Settings {
                 Err(invalid().detail("A request ID can be at most 255 bytes long."))
             }
             "atoll.report_writes" => Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into()),
+            "atoll.executor" => require_one_of(&["auto", "rows"]).map(|_| lower.clone()),
             "atoll.forwarding" => require_one_of(&["on", "notice", "off"]).map(|_| lower.clone()),
             "atoll.small_plans" => require_one_of(&["on", "off"]).map(|_| lower.clone()),
             "atoll.read_consistency" => require_one_of(&["site", "cluster", "follower"]).map(|_| lower.clone()),
@@ -535,6 +576,11 @@ impl Settings {
     /// Returns true if queries that read few rows may use the fast path.
     pub(crate) fn small_plans(&self) -> bool {
         self.parsed.small_plans
+    }
+
+    /// Returns `atoll.executor`.
+    pub(crate) fn executor(&self) -> Executor {
+        self.parsed.executor
     }
 
     /// Returns true if commits wait until they are flushed to disk.

@@ -3,7 +3,7 @@
 //! Invariant: a statement's constants are not stored, and statements that differ only in constants share an entry. Only
 //! the [`MAX_STATEMENTS`] most recently run statements are retained.
 
-use super::bound::{self, Bound, Kind};
+use super::bound::{self, Bound};
 use super::call_stats::{Call, CallStats, Totals};
 use super::constants::Instance;
 use super::history::History;
@@ -143,7 +143,7 @@ impl StatementStats {
     ) -> Result<Execution> {
         let prepared = prepared.plan.downcast_ref::<Instance>().map_or(prepared, |instance| &*instance.of);
         let bound = prepared.plan.downcast_ref::<Bound>().filter(|_| !self.is_disabled);
-        let Some(bound) = bound.filter(|b| matches!(b.kind, Kind::Query | Kind::Keyed(_) | Kind::Dml)) else {
+        let Some(bound) = bound.filter(|b| b.kind.uses_rows()) else {
             return result;
         };
         let entry = bound.stats_entry.lock().upgrade();
@@ -253,19 +253,11 @@ impl Drop for CountingStream {
 
 /// Returns a statement's text with its constants replaced by parameters.
 fn normalized_text(statement: &Statement, sql: &str) -> String {
-    let Statement::Sql(ast) = statement else { return String::new() };
-    if sql.len() > MAX_TEXT_BYTES {
-        // Such statements are usually bulk inserts, so the text before the first constant is enough.
-        let is_number = |pair: &[u8]| pair[1].is_ascii_digit() && !pair[0].is_ascii_alphanumeric() && pair[0] != b'_';
-        let constant_offsets = [
-            sql.find(['\'', '$']),
-            sql.to_ascii_lowercase().find("values"),
-            sql.as_bytes().windows(2).position(is_number),
-        ];
-        let end = constant_offsets.into_iter().flatten().min().unwrap_or(sql.len());
-        let end = (0..=end.min(MAX_TEXT_BYTES)).rev().find(|offset| sql.is_char_boundary(*offset)).unwrap_or_default();
-        return format!("{}…", &sql[..end]);
-    }
+    let ast = match statement {
+        Statement::Sql(ast) if sql.len() <= MAX_TEXT_BYTES => ast,
+        _ => return text_before_constants(sql),
+    };
+
     let mut ast = ast.as_ref().clone();
     let mut highest = bound::max_parameter_number(statement);
     syntax::change_expressions(&mut ast, |e| {
@@ -280,6 +272,16 @@ fn normalized_text(statement: &Statement, sql: &str) -> String {
         }
     });
     ast.to_string()
+}
+
+/// Returns the start of a statement that is not normalized, such as a bulk insert.
+fn text_before_constants(sql: &str) -> String {
+    let is_number = |pair: &[u8]| pair[1].is_ascii_digit() && !pair[0].is_ascii_alphanumeric() && pair[0] != b'_';
+    let constant_offsets =
+        [sql.find(['\'', '$']), sql.to_ascii_lowercase().find("values"), sql.as_bytes().windows(2).position(is_number)];
+    let end = constant_offsets.into_iter().flatten().min().unwrap_or(sql.len());
+    let end = (0..=end.min(MAX_TEXT_BYTES)).rev().find(|offset| sql.is_char_boundary(*offset)).unwrap_or_default();
+    format!("{}…", &sql[..end])
 }
 
 #[cfg(test)]

@@ -19,6 +19,8 @@ pub struct Expr {
     pub ty: Type,
     /// The place in the statement, for errors.
     pub position: Position,
+    /// See [`Expr::may_wait`].
+    may_wait: bool,
 }
 
 /// The operation of an [`Expr`].
@@ -78,6 +80,8 @@ pub enum ExprKind {
     Assign(Box<Expr>, Subscripts, Box<Expr>),
     /// A subquery.
     Subquery(Box<Subquery>),
+    /// The next `bigint` of the sequence with this object ID, for an identity column. It needs no privilege.
+    NextIdentity(u32),
 }
 
 /// A function with its arguments.
@@ -100,6 +104,17 @@ impl FunctionCall {
     pub fn new(function: &'static Function, arguments: Vec<Expr>) -> Self {
         let argument_types = arguments.iter().map(|argument| argument.ty.id).collect();
         FunctionCall { function, code: functions::lookup(function), arguments, argument_types, variadic: false }
+    }
+
+    /// Returns `=`, `<`, `<=`, `>` or `>=` if the call is that comparison and agrees with its operands' comparison keys.
+    pub fn comparison(&self) -> Option<&'static str> {
+        let [left, right] = *self.argument_types.as_slice() else { return None };
+        let is_integer = |ty| matches!(ty, TypeId::INT2 | TypeId::INT4 | TypeId::INT8);
+        // Row values with different field types have different keys, but comparing them is an error.
+        let is_record = matches!(left, TypeId::RECORD | TypeId::RECORD_ARRAY);
+        let has_same_keys = (left == right && !is_record) || (is_integer(left) && is_integer(right));
+        Some(self.function.implementation)
+            .filter(|name| has_same_keys && matches!(*name, "=" | "<" | "<=" | ">" | ">="))
     }
 }
 
@@ -164,6 +179,15 @@ pub struct Subquery {
     pub digest: Option<[u8; 32]>,
 }
 
+impl Subquery {
+    /// For `outer IN (SELECT inner …)` without correlation, returns both expressions.
+    pub fn as_membership(&self) -> Option<(&Expr, &Expr)> {
+        let ExprKind::Call(call) = &self.value.kind else { return None };
+        let [outer, inner] = call.arguments.as_slice() else { return None };
+        (self.kind == SubqueryKind::Any && !self.correlated && call.comparison() == Some("=")).then_some((outer, inner))
+    }
+}
+
 impl PartialEq for Subquery {
     fn eq(&self, other: &Self) -> bool {
         self.digest.is_some() && self.digest == other.digest && self.outer_columns == other.outer_columns
@@ -188,7 +212,59 @@ pub enum SubqueryKind {
 impl Expr {
     /// Creates an expression.
     pub fn new(kind: ExprKind, ty: impl Into<Type>, position: Position) -> Self {
-        Expr { kind, ty: ty.into(), position }
+        let may_wait = !matches!(kind, ExprKind::Constant(_) | ExprKind::Column(_) | ExprKind::Parameter(_));
+        Expr { kind, ty: ty.into(), position, may_wait }
+    }
+
+    /// Returns false if the expression is known to have no subquery and no call that needs the session.
+    pub fn may_wait(&self) -> bool {
+        self.may_wait
+    }
+
+    /// Makes [`Expr::may_wait`] exact, also within subqueries. Call this again after replacing an operand.
+    pub(crate) fn mark_waiting(&mut self) {
+        let mut may_wait = match &mut self.kind {
+            ExprKind::Subquery(subquery) => {
+                subquery.relation.walk_exprs_mut(&mut Expr::mark_waiting);
+                true
+            }
+            ExprKind::Call(call) => call.code.is_none(),
+            kind => matches!(kind, ExprKind::NextIdentity(_)),
+        };
+        stack::grow(|| {
+            self.for_each_operand_mut(&mut |operand| {
+                operand.mark_waiting();
+                may_wait |= operand.may_wait;
+            })
+        });
+        self.may_wait = may_wait;
+    }
+
+    /// Returns true if the expression has one value throughout a statement, which can be computed without waiting.
+    pub fn is_constant(&self) -> bool {
+        !self.may_wait
+            && !self.is_volatile()
+            && !self.any(&mut |expr| matches!(expr.kind, ExprKind::Column(_) | ExprKind::Operand))
+    }
+
+    /// Returns the direct operands.
+    pub fn operands(&self) -> Vec<&Expr> {
+        let mut operands = Vec::new();
+        self.for_each_operand(&mut |operand| operands.push(operand));
+        operands
+    }
+
+    /// Returns the conditions that all must hold for this one to hold, in order.
+    pub fn conjuncts(&self) -> Vec<&Expr> {
+        let (mut conjuncts, mut pending) = (Vec::new(), vec![self]);
+        while let Some(condition) = pending.pop() {
+            match &condition.kind {
+                ExprKind::And(operands) => pending.extend(operands.iter().rev()),
+                ExprKind::Constant(Datum::Bool(true)) => {}
+                _ => conjuncts.push(condition),
+            }
+        }
+        conjuncts
     }
 
     /// Creates a constant without a position.
@@ -230,6 +306,7 @@ impl Expr {
         self.any(&mut |expr| match &expr.kind {
             ExprKind::Call(call) => call.function.volatility == Volatility::Volatile,
             ExprKind::Subquery(subquery) => subquery.relation.is_volatile(),
+            ExprKind::NextIdentity(_) => true,
             _ => false,
         })
     }
@@ -251,7 +328,7 @@ impl Default for Expr {
 
 impl Clone for Expr {
     fn clone(&self) -> Self {
-        stack::grow(|| Expr::new(self.kind.clone(), self.ty.clone(), self.position))
+        stack::grow(|| Expr { kind: self.kind.clone(), ty: self.ty.clone(), ..*self })
     }
 }
 

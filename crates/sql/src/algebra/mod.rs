@@ -9,7 +9,9 @@
 //! An operator preserves the order of its input, unless it sorts, groups or joins. A lateral join preserves the order
 //! of its left input.
 
+mod bounds;
 mod expr;
+mod joins;
 mod modify;
 mod prune;
 mod pushdown;
@@ -19,10 +21,10 @@ mod verify;
 mod visit;
 
 pub use crate::stack::Child;
+pub use bounds::{Bound, BoundKind, Reach, bounds, filtered_scan, scans};
 pub use expr::*;
 pub use modify::*;
 pub(crate) use prune::remove_unused_columns;
-pub use pushdown::push_down_filters;
 pub use relation::*;
 pub use table::*;
 pub use verify::verify;
@@ -58,6 +60,15 @@ pub struct Plan {
     pub parameters: Vec<Type>,
     /// Each use of a table or view, for privilege checks and dependencies.
     pub accesses: Vec<TableAccess>,
+}
+
+impl Plan {
+    /// Applies the rewrites that need no statistics: filters move towards their scans, and joins follow indexes.
+    pub fn optimize(&mut self) {
+        pushdown::push_down_filters(&mut self.root);
+        joins::plan_joins(&mut self.root);
+        self.root.walk_exprs_mut(&mut Expr::mark_waiting);
+    }
 }
 
 /// The kind of a statement.

@@ -1,4 +1,4 @@
-//! Removes the computed columns that nothing reads.
+//! Removes the columns that nothing reads.
 //!
 //! As in PostgreSQL, an unused result column of a subquery or view is not evaluated, so it cannot raise an error.
 //!
@@ -39,6 +39,13 @@ fn prune(relation: &mut Relation, used: &mut HashSet<ColumnId>) {
             used.contains(column) || call.call.arguments.iter().chain(&call.filter).any(Expr::is_volatile)
         }),
         Relation::Project(_, columns) => columns.retain(|column| used.contains(column)),
+        Relation::Scan(scan) => {
+            scan.read.retain(|index| used.contains(&scan.columns[*index]));
+            scan.identifies_rows = scan.sample.is_some() || used.contains(&scan.row_id);
+        }
+        Relation::Modify(_, modify) => {
+            used.extend(modify.old_row.iter().flat_map(|old| old.columns.iter().chain([&old.row_id])));
+        }
         Relation::Distinct(_, columns) => used.extend(columns.iter()),
         Relation::Limit(_, limit) => used.extend(&limit.ties),
         Relation::Lock(_, locks) => used.extend(locks.iter().map(|lock| lock.row_id)),

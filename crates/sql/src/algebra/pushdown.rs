@@ -3,7 +3,7 @@
 //! A join written with commas is then no cross product. As in PostgreSQL, a subquery's columns are also not computed for
 //! the rows that the enclosing query rejects.
 //!
-//! Invariant: the rows of the plan do not change. A condition that is volatile or has a subquery stays in place.
+//! Invariant: the rows of the plan do not change. A condition that is volatile or has a correlated subquery stays.
 
 use super::{ColumnId, Expr, ExprKind, Join, JoinKind, Relation};
 use crate::stack;
@@ -11,7 +11,7 @@ use std::collections::{HashMap, HashSet};
 use std::mem;
 
 /// Pushes the conditions of filters and joins as far down as possible, also in subqueries.
-pub fn push_down_filters(relation: &mut Relation) {
+pub(super) fn push_down_filters(relation: &mut Relation) {
     push(relation, Vec::new());
 }
 
@@ -108,7 +108,9 @@ fn split(condition: Expr) -> (Vec<Expr>, Vec<Expr>) {
     while let Some(mut condition) = pending.pop() {
         if let ExprKind::And(operands) = &mut condition.kind {
             pending.extend(operands.drain(..).rev());
-        } else if condition.any(&mut |expr| matches!(expr.kind, ExprKind::Subquery(_))) || condition.is_volatile() {
+        } else if condition.any(&mut |expr| matches!(&expr.kind, ExprKind::Subquery(query) if query.correlated))
+            || condition.is_volatile()
+        {
             fixed.push(condition);
         } else if condition.kind != ExprKind::Constant(true.into()) {
             movable.push(condition);

@@ -76,10 +76,14 @@ pub struct Scan {
     pub table: Arc<Table>,
     /// One output column for each column of the table.
     pub columns: Vec<ColumnId>,
-    /// The output column that identifies the row. It is never NULL.
+    /// The `bytea` output column that identifies the row. It is never NULL.
     pub row_id: ColumnId,
     /// TABLESAMPLE
     pub sample: Option<Sample>,
+    /// The indexes of the columns that the plan reads. The others stay NULL.
+    pub read: Vec<usize>,
+    /// True if the plan reads `row_id`.
+    pub identifies_rows: bool,
 }
 
 /// A random subset of a table's rows.
@@ -115,6 +119,8 @@ pub struct Join {
     pub condition: Expr,
     /// True if the right input is evaluated again for each row of the left, whose columns it can read.
     pub lateral: bool,
+    /// True if an index can find the right rows for each left row, so the right input need not be read completely.
+    pub lookup: bool,
 }
 
 /// Grouping and aggregates. The output has only the columns defined here.
@@ -298,7 +304,14 @@ impl Relation {
 
     /// Returns the join of this relation with `right`.
     pub fn join(self, kind: JoinKind, right: Relation, condition: Expr, lateral: bool) -> Relation {
-        Relation::Join(Box::new(Join { kind, left: self.into(), right: right.into(), condition, lateral }))
+        Relation::Join(Box::new(Join {
+            kind,
+            left: self.into(),
+            right: right.into(),
+            condition,
+            lateral,
+            lookup: false,
+        }))
     }
 
     /// Returns the output columns in order.

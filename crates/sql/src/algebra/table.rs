@@ -17,6 +17,8 @@ pub struct Table {
     pub columns: Vec<Column>,
     /// The primary key, unique constraints and unique indexes.
     pub unique_keys: Vec<UniqueKey>,
+    /// The columns of each index, including those of the unique keys.
+    pub indexes: Vec<Vec<usize>>,
     /// The CHECK constraints by name, in the order in which they are tested.
     pub checks: Vec<(Name, tree::Expr)>,
     /// The query of a view.
@@ -56,8 +58,8 @@ pub enum ColumnDefault {
     Expression(tree::Expr),
     /// An identity column.
     Identity {
-        /// The expression that draws from the column's sequence.
-        next_value: tree::Expr,
+        /// The object ID of the column's sequence.
+        sequence: u32,
         /// True for GENERATED ALWAYS.
         always: bool,
     },

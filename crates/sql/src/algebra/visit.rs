@@ -2,7 +2,7 @@
 //!
 //! Invariant: the shared and the mutable traversals visit the same nodes, because one macro generates both.
 
-use super::{Action, ColumnId, Expr, ExprKind, FrameBound, Relation, Subscripts};
+use super::{Action, ColumnId, Expr, ExprKind, FrameBound, Relation, Subquery, Subscripts};
 use crate::stack;
 
 macro_rules! traversals {
@@ -12,7 +12,8 @@ macro_rules! traversals {
             pub fn $operands<'a>(&'a $($mutable)? self, visit: &mut dyn FnMut(&'a $($mutable)? Expr)) {
                 let mut subscripts = None;
                 match &$($mutable)? self.kind {
-                    ExprKind::Constant(_) | ExprKind::Column(_) | ExprKind::Parameter(_) | ExprKind::Operand => {}
+                    ExprKind::Constant(_) | ExprKind::Column(_) | ExprKind::Parameter(_) => {}
+                    ExprKind::Operand | ExprKind::NextIdentity(_) => {}
                     ExprKind::Convert(_, operand)
                     | ExprKind::Not(operand)
                     | ExprKind::Test(_, operand)
@@ -212,6 +213,28 @@ impl Relation {
     pub fn walk<'a>(&'a self, visit: &mut dyn FnMut(&'a Relation)) {
         visit(self);
         stack::grow(|| self.for_each_input(&mut |input| input.walk(visit)));
+    }
+
+    /// Calls `visit` for each subquery in the expressions of this operator.
+    pub fn for_each_subquery<'a>(&'a self, visit: &mut dyn FnMut(&'a Subquery)) {
+        self.for_each_expr(&mut |root| {
+            root.walk(&mut |expr| {
+                if let ExprKind::Subquery(subquery) = &expr.kind {
+                    visit(subquery);
+                }
+            })
+        });
+    }
+
+    /// Returns this operator and all below it, including those in subqueries.
+    pub fn operators(&self) -> Vec<&Relation> {
+        let (mut operators, mut next) = (vec![self], 0);
+        while let Some(operator) = operators.get(next).copied() {
+            operator.for_each_input(&mut |input| operators.push(input));
+            operator.for_each_subquery(&mut |subquery| operators.push(&subquery.relation));
+            next += 1;
+        }
+        operators
     }
 
     /// Calls `visit` for each expression of the operators that [`Relation::walk`] visits.

@@ -99,10 +99,13 @@ impl<'a> Binder<'a> {
 
     /// Runs `bind` for a stored definition, which sees no enclosing query and is not part of the statement's text.
     pub fn in_definition<T>(&mut self, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let settings = self.settings;
+        self.settings = self.schema.definition_settings().unwrap_or(settings);
         let result = self.in_query(|b| {
             b.scopes.current().isolated = true;
             bind(b)
         });
+        self.settings = settings;
         result.map_err(Error::without_position)
     }
 

@@ -86,6 +86,19 @@ fn names_object(ty: TypeId) -> bool {
     ty.info().category == Category::NUMERIC && ty.info().name.starts_with("reg")
 }
 
+/// Returns true if the value of a literal depends on the current time. It is then read again by each execution.
+fn is_relative_time(text: &str, ty: TypeId) -> bool {
+    let has_word = |word| text.split(|c: char| !c.is_ascii_alphabetic()).any(|part| part.eq_ignore_ascii_case(word));
+    match ty.element().unwrap_or(ty) {
+        // The offset of a zone depends on the date.
+        TypeId::TIMETZ => true,
+        TypeId::DATE | TypeId::TIME | TypeId::TIMESTAMP | TypeId::TIMESTAMPTZ => {
+            ["now", "today", "tomorrow", "yesterday"].into_iter().any(has_word)
+        }
+        _ => false,
+    }
+}
+
 /// Gives an untyped literal or parameter the type `target`.
 fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
     type_name::check_supported(target)?;
@@ -100,7 +113,13 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
             if ty.id == TypeId::INTERVAL {
                 ty = target.clone();
             }
-            ExprKind::Constant(Datum::parse(text, &ty, b.settings)?)
+            let value = Datum::parse(text, &ty, b.settings)?;
+            if is_relative_time(text, ty.id) {
+                let text = Expr::constant(text.clone(), TypeId::TEXT);
+                ExprKind::Convert(Conversion::ViaText, Box::new(text))
+            } else {
+                ExprKind::Constant(value)
+            }
         }
         ExprKind::Constant(_) => ExprKind::Constant(Datum::Null),
         ExprKind::Parameter(index) => {

@@ -185,13 +185,14 @@ pub(super) fn table_item(b: &mut Binder<'_>, table: &Arc<Table>, access: Option<
 }
 
 pub(super) fn scan(b: &mut Binder<'_>, table: &Arc<Table>, access: usize) -> (Scan, Item) {
-    let (columns, row_id) = (new_row(b, table), b.new_column(TypeId::INT8));
+    let (columns, row_id) = (new_row(b, table), b.new_column(TypeId::BYTEA));
     if let Some(key) = table.unique_keys.iter().find(|key| key.primary) {
         let key = key.columns.iter().map(|index| columns[*index]).collect();
         b.scopes.current().aggregates.primary_keys.push((key, columns.clone()));
     }
     let item = table_item(b, table, Some(access), &columns);
-    (Scan { table: Arc::clone(table), columns, row_id, sample: None }, item)
+    let read = (0..columns.len()).collect();
+    (Scan { table: Arc::clone(table), columns, row_id, sample: None, read, identifies_rows: true }, item)
 }
 
 /// Binds TABLESAMPLE. Both methods choose each row independently, because tables have no pages.

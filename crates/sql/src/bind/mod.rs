@@ -60,9 +60,13 @@ pub trait Schema {
     fn has_schema(&self, name: &str) -> bool;
     /// Returns a table or view.
     fn table(&self, schema: &str, name: &str) -> Option<Arc<Table>>;
-    /// Returns true if [`Environment::call_session_function`](crate::functions::Environment::call_session_function)
+    /// Returns true if the evaluator's backend
     /// implements the function.
     fn has_session_function(&self, function: &Function) -> bool;
+
+    /// Returns the settings with which the literals of views, defaults and constraints are read, unless they are those of
+    /// the statement.
+    fn definition_settings(&self) -> Option<&Settings>;
 }
 
 /// What a statement is bound against.
@@ -130,6 +134,7 @@ impl Context<'_> {
         let mut b = Binder::new(self.schema, self.settings, parameters);
         let mut result = bind(&mut b).and_then(|output| output.project(&mut b)).map_err(|error| self.locate(error))?;
         algebra::remove_unused_columns(&mut result.relation);
+        result.relation.walk_exprs_mut(&mut algebra::Expr::mark_waiting);
         let output = result.columns.iter().map(|(name, column)| OutputColumn {
             name: name.clone(),
             ty: b.columns.info(*column).ty.clone(),

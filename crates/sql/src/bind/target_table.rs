@@ -5,7 +5,10 @@ use super::clause::{self, Clause};
 use super::query::Output;
 use super::scope::Item;
 use super::{assign, constructor, from, type_name};
+use crate::algebra::ExprKind;
 use crate::algebra::{Action, ColumnDefault, ColumnId, ExistingRow, Expr, Modify, Relation, Table};
+use crate::catalog::TypeId;
+use crate::syntax::tree::Position;
 use crate::syntax::tree::{self, Alias, Identifier};
 use crate::types::Datum;
 use atoll_model::{ErrorKind, Result};
@@ -56,11 +59,14 @@ impl TargetTable {
     pub fn default_value(&self, b: &mut Binder<'_>, index: usize) -> Result<Expr> {
         let column = &self.table.columns[index];
         match &column.default {
-            Some(ColumnDefault::Expression(syntax) | ColumnDefault::Identity { next_value: syntax, .. }) => b
-                .in_definition(|b| {
-                    let value = clause::bind_in(b, Clause::Default, syntax)?;
-                    assign::to_column(b, value, &column.name, &column.ty)
-                }),
+            Some(ColumnDefault::Identity { sequence, .. }) => {
+                let value = Expr::new(ExprKind::NextIdentity(*sequence), TypeId::INT8, Position::default());
+                assign::to_column(b, value, &column.name, &column.ty)
+            }
+            Some(ColumnDefault::Expression(syntax)) => b.in_definition(|b| {
+                let value = clause::bind_in(b, Clause::Default, syntax)?;
+                assign::to_column(b, value, &column.name, &column.ty)
+            }),
             Some(ColumnDefault::Generated(_)) | None => Ok(Expr::constant(Datum::Null, column.ty.clone())),
         }
     }

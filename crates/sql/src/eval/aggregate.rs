@@ -2,24 +2,38 @@
 //!
 //! Invariant: the input is read once, and each row is added to one group of every grouping set.
 
-use super::buffer;
-use super::cursor::Cursor;
+use super::buffer::{self, Usage};
+use super::cursor::{Cursor, Operator};
+use super::expression::{allows, evaluate, evaluate_all};
 use super::machine::Machine;
-use super::operators;
-use super::scalar::{self, evaluate_all, is_true};
+use super::operators::{self, Hints};
+use super::scalar;
 use crate::algebra::{Aggregate, AggregateCall, ArgumentOrder, Expr, FunctionCall, Order, Relation};
 use crate::catalog::FunctionKind;
 use crate::functions::{Accumulator, Implementation};
 use crate::types::{Datum, Type};
+use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
 use std::collections::HashMap;
 
-pub(super) fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, aggregate: &'a Aggregate) -> Result<Cursor<'a>> {
-    let groups = read_groups(m, input, aggregate)?;
-    let mut groups =
-        aggregate.sets.iter().zip(groups).flat_map(|(set, groups)| groups.into_iter().map(move |group| (set, group)));
-    Ok(Cursor::new(move |m| {
-        let Some((set, group)) = groups.next() else { return Ok(false) };
+pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, aggregate: &'a Aggregate) -> Result<Cursor<'a>> {
+    let mut usage = m.usage();
+    let sets = aggregate.sets.iter().zip(read_groups(m, input, aggregate, &mut usage).await?);
+    let groups: Vec<_> =
+        sets.flat_map(|(set, groups)| groups.into_iter().map(|group| (set.as_slice(), group))).collect();
+    Ok(Cursor::new(Groups { aggregate, groups: groups.into_iter() }).holding(usage))
+}
+
+struct Groups<'a> {
+    aggregate: &'a Aggregate,
+    /// Each group with its grouping set.
+    groups: std::vec::IntoIter<(&'a [usize], Group)>,
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for Groups<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        let (aggregate, Some((set, group))) = (self.aggregate, self.groups.next()) else { return Ok(false) };
         for (index, ((column, _), value)) in aggregate.keys.iter().zip(group.keys).enumerate() {
             m.set(*column, if set.contains(&index) { value } else { Datum::Null });
         }
@@ -27,11 +41,11 @@ pub(super) fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, aggregate: &'a 
             m.set(*column, Datum::Int4(keys.iter().fold(0, |mask, key| mask << 1 | i32::from(!set.contains(key)))));
         }
         for ((column, call), state) in aggregate.calls.iter().zip(group.states) {
-            let result = state.finish(m, call)?;
-            m.set(*column, result);
+            let direct = evaluate_all(m, &call.direct_arguments).await?;
+            m.set(*column, state.finish(m, call, &direct)?);
         }
         Ok(true)
-    }))
+    }
 }
 
 struct Group {
@@ -41,20 +55,31 @@ struct Group {
 }
 
 /// Returns the groups of each set, in the order of their first rows.
-fn read_groups<'a>(m: &mut Machine<'a>, input: &'a Relation, aggregate: &'a Aggregate) -> Result<Vec<Vec<Group>>> {
+async fn read_groups<'a>(
+    m: &mut Machine<'a>,
+    input: &'a Relation,
+    aggregate: &'a Aggregate,
+    usage: &mut Usage,
+) -> Result<Vec<Vec<Group>>> {
     let new_group = |keys: Vec<Datum>| -> Result<Group> {
         Ok(Group { keys, states: aggregate.calls.iter().map(|(_, call)| State::new(call)).collect::<Result<_>>()? })
     };
     let mut sets: Vec<(Vec<Group>, HashMap<_, usize>)> = aggregate.sets.iter().map(|_| Default::default()).collect();
-    let (mut input, mut kept) = (operators::open(m, input)?, 0);
-    while input.advance(m)? {
-        let keys = aggregate.keys.iter().map(|(_, key)| scalar::evaluate(m, key)).collect::<Result<Vec<_>>>()?;
-        let rows = aggregate.calls.iter().map(|(_, call)| row_of(m, call)).collect::<Result<Vec<_>>>()?;
+    let mut input = operators::open(m, input, Hints::default()).await?;
+    while input.advance(m).await? {
+        let (mut keys, mut rows) = (Vec::new(), Vec::new());
+        for (_, key) in &aggregate.keys {
+            keys.push(evaluate(m, key).await?);
+        }
+        for (_, call) in &aggregate.calls {
+            rows.push(row_of(m, call).await?);
+        }
         for (set, (groups, by_key)) in aggregate.sets.iter().zip(&mut sets) {
             let index = *by_key.entry(buffer::key(set.iter().map(|key| &keys[*key]))?).or_insert(groups.len());
             if index == groups.len() {
                 groups.push(new_group(keys.clone())?);
-                kept += keys.len() + rows.len();
+                usage.add(&[], &keys)?;
+                rows.iter().try_for_each(|row| usage.add(&[], row.as_deref().unwrap_or_default()))?;
             }
             for ((state, (_, call)), row) in groups[index].states.iter_mut().zip(&aggregate.calls).zip(&rows) {
                 match (state, row) {
@@ -62,12 +87,11 @@ fn read_groups<'a>(m: &mut Machine<'a>, input: &'a Relation, aggregate: &'a Aggr
                     (State::Running(running), Some(row)) => running.add(m, &call.call, row, &call.ty)?,
                     (State::Collecting(collected), Some(row)) => {
                         collected.push(row.clone());
-                        kept += row.len();
+                        usage.add(&[], row)?;
                     }
                 }
             }
         }
-        buffer::check_size(kept, 0)?;
     }
     for (set, (groups, _)) in aggregate.sets.iter().zip(&mut sets) {
         if set.is_empty() && groups.is_empty() {
@@ -78,22 +102,18 @@ fn read_groups<'a>(m: &mut Machine<'a>, input: &'a Relation, aggregate: &'a Aggr
 }
 
 /// Returns the arguments and sort values for the current row, or `None` if the filter rejects it.
-fn row_of<'a>(m: &mut Machine<'a>, call: &'a AggregateCall) -> Result<Option<Vec<Datum>>> {
-    let Some(mut row) = filtered_arguments(m, &call.call, call.filter.as_ref())? else { return Ok(None) };
-    row.extend(evaluate_all(m, &call.sort_values)?);
+async fn row_of<'a>(m: &mut Machine<'a>, call: &'a AggregateCall) -> Result<Option<Vec<Datum>>> {
+    let Some(mut row) = filtered_arguments(m, &call.call, call.filter.as_ref()).await? else { return Ok(None) };
+    row.extend(evaluate_all(m, &call.sort_values).await?);
     Ok(Some(row))
 }
 
-pub(super) fn filtered_arguments<'a>(
+pub(super) async fn filtered_arguments<'a>(
     m: &mut Machine<'a>,
     call: &'a FunctionCall,
     filter: Option<&'a Expr>,
 ) -> Result<Option<Vec<Datum>>> {
-    if filter.map_or(Ok(true), |filter| is_true(m, filter))? {
-        evaluate_all(m, &call.arguments).map(Some)
-    } else {
-        Ok(None)
-    }
+    if allows(m, filter).await? { evaluate_all(m, &call.arguments).await.map(Some) } else { Ok(None) }
 }
 
 /// An aggregate that receives its rows one at a time.
@@ -137,10 +157,9 @@ impl State {
         })
     }
 
-    fn finish<'a>(self, m: &mut Machine<'a>, call: &'a AggregateCall) -> Result<Datum> {
-        let direct = evaluate_all(m, &call.direct_arguments)?;
+    fn finish(self, m: &Machine<'_>, call: &AggregateCall, direct: &[Datum]) -> Result<Datum> {
         let rows = match self {
-            State::Running(running) => return running.finish(m, &call.call, &direct, &call.ty),
+            State::Running(running) => return running.finish(m, &call.call, direct, &call.ty),
             State::Collecting(rows) => rows,
         };
         let mut rows = rows.into_iter().map(|row| Ok((sort_key(call, &row)?, row))).collect::<Result<Vec<_>>>()?;
@@ -150,13 +169,13 @@ impl State {
         }
         if call.call.function.kind == FunctionKind::Hypothetical {
             let keys: Vec<&[u8]> = rows.iter().map(|(key, _)| key.as_slice()).collect();
-            return hypothetical(call.call.function.name, &keys, &sort_key(call, &direct)?);
+            return hypothetical(call.call.function.name, &keys, &sort_key(call, direct)?);
         }
         let mut running = Running::new(&call.call)?;
         for (_, row) in rows {
             running.add(m, &call.call, &row[..call.call.arguments.len()], &call.ty)?;
         }
-        running.finish(m, &call.call, &direct, &call.ty)
+        running.finish(m, &call.call, direct, &call.ty)
     }
 }
 

@@ -1,23 +1,71 @@
-//! Rows in memory, and the keys by which they are sorted and matched.
+//! The limit on rows in memory, and the keys by which they are sorted and matched.
 
-use super::cursor::Cursor;
-use super::machine::Machine;
-use crate::algebra::{ColumnId, Order};
+use crate::algebra::Order;
 use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result};
-use std::cell::RefCell;
-use std::rc::Rc;
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The maximum number of values that one operator keeps in memory. Each row counts as one more value.
-const MAX_BUFFERED_VALUES: usize = 1 << 24;
+/// The maximum size of the rows that the operators of a statement keep in memory.
+pub(super) const MAX_BUFFERED_BYTES: usize = 1 << 30;
+/// The approximate overhead of a row or a key in a collection.
+const ENTRY_BYTES: usize = 48;
 
-/// Checks that an operator may keep `rows` rows of `width` values.
-pub(super) fn check_size(rows: usize, width: usize) -> Result<()> {
-    if rows.saturating_mul(width + 1) > MAX_BUFFERED_VALUES {
-        let message = format!("an intermediate result has more than {MAX_BUFFERED_VALUES} values");
-        return Err(Error::new(ErrorKind::OutOfMemory, message));
+/// One operator's share of its statement's memory. Dropping it releases the share.
+#[derive(Default)]
+pub(super) struct Usage {
+    own: usize,
+    total: Arc<AtomicUsize>,
+}
+
+impl Usage {
+    /// Returns an empty share of the same statement.
+    pub fn sibling(&self) -> Usage {
+        Usage { own: 0, total: Arc::clone(&self.total) }
     }
-    Ok(())
+
+    /// Counts an entry with a key and values.
+    pub fn add(&mut self, key: &[u8], values: &[Datum]) -> Result<()> {
+        let bytes = ENTRY_BYTES + key.len() + values.iter().map(Datum::memory_size).sum::<usize>();
+        self.own += bytes;
+        if self.total.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_BUFFERED_BYTES {
+            let message = format!("intermediate results exceed the limit of {} MiB", MAX_BUFFERED_BYTES >> 20);
+            return Err(Error::new(ErrorKind::OutOfMemory, message));
+        }
+        Ok(())
+    }
+
+    pub fn clear(&mut self) {
+        self.total.fetch_sub(std::mem::take(&mut self.own), Ordering::Relaxed);
+    }
+}
+
+impl Drop for Usage {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
+
+/// The keys of the rows that have been seen.
+pub(super) struct KeySet {
+    keys: HashSet<Vec<u8>>,
+    usage: Usage,
+}
+
+impl KeySet {
+    pub fn new(usage: Usage) -> Self {
+        KeySet { keys: HashSet::new(), usage }
+    }
+
+    /// Adds a key. Returns true if it is new.
+    pub fn insert(&mut self, key: Vec<u8>) -> Result<bool> {
+        if self.keys.contains(&key) {
+            return Ok(false);
+        }
+        self.usage.add(&key, &[])?;
+        Ok(self.keys.insert(key))
+    }
 }
 
 /// Returns bytes that are equal for equal lists of values, where NULL equals NULL.
@@ -38,53 +86,30 @@ pub(super) fn append_sort_key(value: &Datum, order: Order, key: &mut Vec<u8>) ->
     Ok(())
 }
 
-/// Reads all rows of `cursor`. `read` returns what is kept of each, which has about `width` values.
-pub(super) fn collect<'a, T>(
-    m: &mut Machine<'a>,
-    mut cursor: Cursor<'a>,
-    width: usize,
-    mut read: impl FnMut(&mut Machine<'a>) -> Result<T>,
-) -> Result<Vec<T>> {
-    let mut rows = Vec::new();
-    while cursor.advance(m)? {
-        rows.push(read(m)?);
-        check_size(rows.len(), width)?;
-    }
-    Ok(rows)
+/// The right side of IN.
+pub(super) struct ValueSet {
+    keys: HashSet<Vec<u8>>,
+    has_null: bool,
 }
 
-/// The rows of a cursor for several readers. A row is computed when the first reader asks for it.
-pub(super) struct Spool<'a> {
-    source: Cursor<'a>,
-    columns: Vec<ColumnId>,
-    rows: Vec<Vec<Datum>>,
-}
-
-#[derive(Clone)]
-pub(super) struct SharedSpool<'a>(Rc<RefCell<Spool<'a>>>);
-
-impl<'a> SharedSpool<'a> {
-    /// Creates a spool over the given columns of `source`.
-    pub fn new(source: Cursor<'a>, columns: Vec<ColumnId>) -> Self {
-        SharedSpool(Rc::new(RefCell::new(Spool { source, columns, rows: Vec::new() })))
+impl ValueSet {
+    pub fn new(values: &[Datum]) -> Result<Self> {
+        let keys = values.iter().filter(|value| !value.is_null()).map(|value| key([value])).collect::<Result<_>>()?;
+        Ok(ValueSet { keys, has_null: values.iter().any(Datum::is_null) })
     }
 
-    pub fn of_rows(rows: Vec<Vec<Datum>>) -> Self {
-        SharedSpool(Rc::new(RefCell::new(Spool { source: Cursor::default(), columns: Vec::new(), rows })))
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty() && !self.has_null
     }
 
-    /// Returns a cursor that writes the rows to `columns`.
-    pub fn read(self, columns: Vec<ColumnId>) -> Cursor<'a> {
-        let mut index = 0;
-        Cursor::new(move |m| {
-            let mut spool = self.0.try_borrow_mut().map_err(|_| Error::internal("a common table reads itself"))?;
-            if index == spool.rows.len() && spool.source.advance(m)? {
-                let row = m.row(&spool.columns);
-                check_size(index, row.len())?;
-                spool.rows.push(row);
-            }
-            index += 1;
-            Ok(spool.rows.get(index - 1).map(|row| m.set_row(&columns, row)).is_some())
+    /// Returns the result of `value IN (…)`.
+    pub fn test(&self, value: &Datum) -> Result<Datum> {
+        Ok(match value {
+            _ if self.is_empty() => Datum::Bool(false),
+            Datum::Null => Datum::Null,
+            _ if self.keys.contains(&key([value])?) => Datum::Bool(true),
+            _ if self.has_null => Datum::Null,
+            _ => Datum::Bool(false),
         })
     }
 }

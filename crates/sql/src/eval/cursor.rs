@@ -1,71 +1,166 @@
-//! A running operator.
+//! A running operator, with the steps that filter or extend its rows.
 //!
 //! Invariant: after its last row or an error, a cursor returns no more rows.
 
+use super::buffer::{KeySet, Usage};
+use super::expression::{compute, is_true};
+use super::lock::RowLocks;
 use super::machine::Machine;
-use crate::algebra::ColumnId;
+use super::modify;
+use crate::algebra::{ColumnId, Expr, Modify};
 use crate::stack;
 use crate::types::Datum;
+use atoll_macros::dyn_async;
 use atoll_model::Result;
+use std::collections::VecDeque;
 
-type Step<'a> = Box<dyn FnMut(&mut Machine<'a>) -> Result<bool> + 'a>;
+/// A producer of rows.
+#[dyn_async]
+pub(super) trait Operator<'a>: Send {
+    /// Writes the next row to its registers, or returns false if there is none.
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool>;
+}
 
-#[derive(Default)]
-pub(super) struct Cursor<'a>(Option<Step<'a>>);
+/// Work on the current row, which can reject it.
+pub(super) enum Step<'a> {
+    Filter(&'a Expr),
+    Map(&'a [(ColumnId, Expr)]),
+    /// Copies the first columns to the second ones.
+    Copy(Vec<ColumnId>, &'a [ColumnId]),
+    /// Keeps the first row for each combination of values, with the keys that have been seen.
+    Distinct(&'a [ColumnId], KeySet),
+    Lock(RowLocks<'a>),
+    Modify(&'a Modify),
+    Test(Box<RowTest<'a>>),
+}
 
-impl<'a> Cursor<'a> {
-    /// Creates a cursor from a function that writes the next row, or returns false if there is none.
-    pub fn new(step: impl FnMut(&mut Machine<'a>) -> Result<bool> + 'a) -> Self {
-        Cursor(Some(Box::new(step)))
+type RowTest<'a> = dyn FnMut(&Machine<'a>) -> Result<bool> + Send + 'a;
+
+impl<'a> Step<'a> {
+    pub fn distinct(columns: &'a [ColumnId], usage: Usage) -> Self {
+        Step::Distinct(columns, KeySet::new(usage))
     }
 
-    /// Creates a cursor that calls `open` when its first row is requested.
-    pub fn lazy(open: impl FnOnce(&mut Machine<'a>) -> Result<Cursor<'a>> + 'a) -> Self {
-        let (mut open, mut cursor) = (Some(open), Cursor::default());
-        Cursor::new(move |m| {
-            if let Some(open) = open.take() {
-                cursor = open(m)?;
+    /// Returns true if the row is kept.
+    async fn apply(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        match self {
+            Step::Filter(condition) => is_true(m, condition).await,
+            Step::Map(columns) => compute(m, columns).await.map(|()| true),
+            Step::Copy(sources, targets) => {
+                sources.iter().zip(*targets).for_each(|(source, target)| m.set(*target, m.get(*source).clone()));
+                Ok(true)
             }
-            cursor.advance(m)
-        })
+            Step::Distinct(columns, seen) => seen.insert(m.key(columns)?),
+            Step::Lock(locks) => Box::pin(locks.acquire(m)).await,
+            Step::Modify(operator) => Box::pin(modify::apply(m, operator)).await,
+            Step::Test(test) => test(m),
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Cursor<'a> {
+    operator: Option<Box<dyn Operator<'a> + 'a>>,
+    steps: Vec<Step<'a>>,
+    /// True if the rows have the order that the hints asked for.
+    pub is_ordered: bool,
+    /// The memory of the rows that the operator holds.
+    usage: Option<Usage>,
+}
+
+impl<'a> Cursor<'a> {
+    pub fn new(operator: impl Operator<'a> + 'a) -> Self {
+        Cursor { operator: Some(Box::new(operator)), steps: Vec::new(), is_ordered: false, usage: None }
     }
 
     /// Creates a cursor that writes the given rows to `columns`.
     pub fn over(columns: Vec<ColumnId>, rows: Vec<Vec<Datum>>) -> Self {
-        let mut rows = rows.into_iter();
-        Cursor::new(move |m| Ok(rows.next().map(|row| m.set_row(&columns, &row)).is_some()))
+        Cursor::new(Rows { columns, rows: rows.into_iter() })
     }
 
-    /// Returns a cursor over the rows for which `keep` returns true. `keep` may also write further columns.
-    pub fn filter(mut self, mut keep: impl FnMut(&mut Machine<'a>) -> Result<bool> + 'a) -> Self {
-        Cursor::new(move |m| {
-            while self.advance(m)? {
-                if keep(m)? {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        })
+    /// Creates a cursor over the rows of each of the cursors in turn.
+    pub fn chain(cursors: impl IntoIterator<Item = Cursor<'a>>) -> Self {
+        Cursor::new(Chain(cursors.into_iter().collect()))
     }
 
-    /// Returns a cursor over the rows of this one, and then those of `next`.
-    pub fn chain(mut self, mut next: Cursor<'a>) -> Self {
-        Cursor::new(move |m| Ok(self.advance(m)? || next.advance(m)?))
+    pub fn then(mut self, step: Step<'a>) -> Self {
+        self.steps.push(step);
+        self
+    }
+
+    /// Returns a cursor over the rows for which `test` returns true.
+    pub fn filter(self, test: impl FnMut(&Machine<'a>) -> Result<bool> + Send + 'a) -> Self {
+        self.then(Step::Test(Box::new(test)))
+    }
+
+    /// Keeps memory counted until the cursor ends.
+    pub fn holding(mut self, usage: Usage) -> Self {
+        self.usage = Some(usage);
+        self
+    }
+
+    pub fn ordered(mut self, is_ordered: bool) -> Self {
+        self.is_ordered = is_ordered;
+        self
     }
 
     /// Moves to the next row. Returns false if there is none.
-    pub fn advance(&mut self, m: &mut Machine<'a>) -> Result<bool> {
-        let Some(step) = &mut self.0 else { return Ok(false) };
-        let found = m.step().and_then(|()| stack::grow(|| step(m)));
+    pub async fn advance(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        let found = self.find(m).await;
         if !matches!(found, Ok(true)) {
             *self = Cursor::default();
         }
         found
     }
+
+    async fn find(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        let Some(operator) = &mut self.operator else { return Ok(false) };
+        'rows: loop {
+            m.step().await?;
+            if !stack::Growing(operator.next(m)).await? {
+                return Ok(false);
+            }
+            for step in &mut self.steps {
+                if !step.apply(m).await? {
+                    continue 'rows;
+                }
+            }
+            return Ok(true);
+        }
+    }
 }
 
 impl Drop for Cursor<'_> {
     fn drop(&mut self) {
-        stack::grow(|| self.0 = None);
+        if self.operator.is_some() {
+            stack::grow(|| self.operator = None);
+        }
+    }
+}
+
+struct Rows {
+    columns: Vec<ColumnId>,
+    rows: std::vec::IntoIter<Vec<Datum>>,
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for Rows {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        Ok(self.rows.next().map(|row| m.set_row(&self.columns, &row)).is_some())
+    }
+}
+
+struct Chain<'a>(VecDeque<Cursor<'a>>);
+
+#[dyn_async]
+impl<'a> Operator<'a> for Chain<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        while let Some(cursor) = self.0.front_mut() {
+            if cursor.advance(m).await? {
+                return Ok(true);
+            }
+            self.0.pop_front();
+        }
+        Ok(false)
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Invariant: the rows of a partition are visited in order, so both ends of the frame only move forward.
 
+use super::expression::evaluate;
 use super::machine::Machine;
-use super::scalar::evaluate;
 use crate::algebra::{Frame, FrameBound, FrameExclusion, FrameOffset, FrameUnit, Order};
 use crate::catalog::TypeId;
 use crate::functions::{self, Call, Implementation};
@@ -51,28 +51,8 @@ pub(super) struct Frames<'a> {
 }
 
 impl<'a> Frames<'a> {
-    pub fn new(m: &mut Machine<'a>, frame: &'a Frame<FrameOffset>) -> Result<Self> {
-        let mut edge = |bound: &'a FrameBound<FrameOffset>, is_end| -> Result<Edge<'a>> {
-            let mut distance = Datum::Null;
-            if let FrameBound::Preceding(offset) | FrameBound::Following(offset) = bound {
-                let which = if is_end { "ending" } else { "starting" };
-                distance = evaluate(m, &offset.distance)?;
-                if distance.is_null() {
-                    return Err(Error::new(
-                        ErrorKind::NullValueNotAllowed,
-                        format!("frame {which} offset must not be null"),
-                    ));
-                }
-                if frame.unit != FrameUnit::Range && distance.get::<i64>()? < 0 {
-                    return Err(Error::new(
-                        ErrorKind::InvalidFrameOffset,
-                        format!("frame {which} offset must not be negative"),
-                    ));
-                }
-            }
-            Ok(Edge { bound, distance, is_end, position: 0 })
-        };
-        Ok(Frames { frame, start: edge(&frame.start, false)?, end: edge(&frame.end, true)? })
+    pub async fn new(m: &mut Machine<'a>, frame: &'a Frame<FrameOffset>) -> Result<Self> {
+        Ok(Frames { frame, start: Edge::new(m, frame, false).await?, end: Edge::new(m, frame, true).await? })
     }
 
     /// Returns the frame of `row`. An exclusion can split it into three parts.
@@ -90,7 +70,24 @@ impl<'a> Frames<'a> {
     }
 }
 
-impl Edge<'_> {
+impl<'a> Edge<'a> {
+    async fn new(m: &mut Machine<'a>, frame: &'a Frame<FrameOffset>, is_end: bool) -> Result<Self> {
+        let (bound, which) = if is_end { (&frame.end, "ending") } else { (&frame.start, "starting") };
+        let mut distance = Datum::Null;
+        if let FrameBound::Preceding(offset) | FrameBound::Following(offset) = bound {
+            distance = evaluate(m, &offset.distance).await?;
+            if distance.is_null() {
+                let message = format!("frame {which} offset must not be null");
+                return Err(Error::new(ErrorKind::NullValueNotAllowed, message));
+            }
+            if frame.unit != FrameUnit::Range && distance.get::<i64>()? < 0 {
+                let message = format!("frame {which} offset must not be negative");
+                return Err(Error::new(ErrorKind::InvalidFrameOffset, message));
+            }
+        }
+        Ok(Edge { bound, distance, is_end, position: 0 })
+    }
+
     /// Returns the index of the frame's first row, or that after its last row.
     fn locate(&mut self, m: &Machine<'_>, unit: FrameUnit, partition: &Partition, row: usize) -> Result<usize> {
         let steps = match (self.bound, unit) {

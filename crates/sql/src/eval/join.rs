@@ -1,145 +1,209 @@
-//! Joins, as nested loops. The right rows are looked up by the equalities in the condition, if it has any.
+//! Joins, as nested loops. The right rows come from a lookup in their table, or from a hash table of all of them.
 //!
-//! Invariant: the lookup only narrows the candidates. The whole condition is evaluated for each of them.
+//! Invariant: both only narrow the candidates. The whole condition is evaluated for each of them.
 
-use super::buffer;
-use super::cursor::Cursor;
+use super::backend::TableSize;
+use super::buffer::{MAX_BUFFERED_BYTES, Usage};
+use super::cursor::{Cursor, Operator, Step};
+use super::expression::{evaluate, is_true};
 use super::machine::Machine;
-use super::operators;
-use super::scalar::{evaluate, is_true};
-use crate::algebra::{ColumnId, Expr, ExprKind, Join, JoinKind};
-use crate::catalog::TypeId;
+use super::operators::{self, Hints};
+use crate::algebra::{self, ColumnId, Expr, ExprKind, Join, JoinKind};
 use crate::types::Datum;
+use atoll_macros::dyn_async;
 use atoll_model::Result;
-use std::cell::{Cell, OnceCell};
 use std::collections::HashMap;
-use std::rc::Rc;
 
-pub(super) fn open<'a>(m: &mut Machine<'a>, join: &'a Join) -> Result<Cursor<'a>> {
-    let mut left = operators::open(m, &join.left)?;
-    let right = Rc::new(RightSide::new(join));
-    let unmatched = matches!(join.kind, JoinKind::Right | JoinKind::Full).then(|| Rc::clone(&right).unmatched());
-    let keeps_left = matches!(join.kind, JoinKind::Left | JoinKind::Full);
-    let (mut matches, mut needs_padding) = (Cursor::default(), false);
-    let pairs = Cursor::new(move |m| {
+/// The cost of one lookup, in rows that are read sequentially.
+const ROWS_PER_LOOKUP: u64 = 16;
+/// The number of lookups that are always made, because row counts can be outdated.
+const MIN_LOOKUPS: u64 = 64;
+
+pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'a>) -> Result<Cursor<'a>> {
+    let keeps_order = matches!(join.kind, JoinKind::Inner | JoinKind::Left);
+    let left = operators::open(m, &join.left, if keeps_order { hints.approximate() } else { Hints::default() }).await?;
+    let (is_ordered, columns) = (left.is_ordered, join.right.columns());
+    let joined = Joined { join, left, columns, lookups: 0, table: None, candidates: Candidates::None, pads: false };
+    Ok(Cursor::new(joined).ordered(is_ordered))
+}
+
+struct Joined<'a> {
+    join: &'a Join,
+    left: Cursor<'a>,
+    /// The columns of the right input.
+    columns: Vec<ColumnId>,
+    lookups: u64,
+    table: Option<HashTable<'a>>,
+    candidates: Candidates<'a>,
+    /// True if the current left row is returned with NULLs unless it finds a match.
+    pads: bool,
+}
+
+/// The right rows that remain for the current left row.
+enum Candidates<'a> {
+    None,
+    Matching(Cursor<'a>),
+    /// The index of the next row in a chain of the hash table.
+    Hashed(Option<usize>),
+    /// After the last left row, the right rows that have had no match.
+    Unmatched(Cursor<'a>),
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for Joined<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         loop {
-            if matches.advance(m)? {
-                needs_padding = false;
+            let found = match (&mut self.candidates, &mut self.table) {
+                (Candidates::Unmatched(rows), _) => return rows.advance(m).await,
+                (Candidates::Matching(rows), _) => rows.advance(m).await?,
+                (Candidates::Hashed(next), Some(table)) => table.find(m, next, self.join, &self.columns).await?,
+                _ => false,
+            };
+            if found | std::mem::take(&mut self.pads) {
+                if !found {
+                    m.set_row(&self.columns, &[]);
+                }
                 return Ok(true);
             }
-            if std::mem::take(&mut needs_padding) {
-                m.set_row(&right.columns, &[]);
-                return Ok(true);
-            }
-            if !left.advance(m)? {
-                return Ok(false);
-            }
-            needs_padding = keeps_left;
-            matches = if join.lateral {
-                operators::open(m, &join.right)?.filter(|m| is_true(m, &join.condition))
+            self.candidates = if self.left.advance(m).await? {
+                self.pads = matches!(self.join.kind, JoinKind::Left | JoinKind::Full);
+                self.candidates(m).await?
             } else {
-                Rc::clone(&right).matches(m)?
+                Candidates::Unmatched(self.unmatched(m).await?)
             };
         }
-    });
-    Ok(match unmatched {
-        Some(unmatched) => pairs.chain(unmatched),
-        None => pairs,
-    })
-}
-
-/// The right input of a join. Its rows are read when they are first needed.
-struct RightSide<'a> {
-    join: &'a Join,
-    columns: Vec<ColumnId>,
-    /// The operands of the equalities that compare the left input with the right one.
-    left_keys: Vec<&'a Expr>,
-    right_keys: Vec<&'a Expr>,
-    table: OnceCell<Table>,
-}
-
-struct Table {
-    /// Each row, and whether it has had a match.
-    rows: Vec<(Vec<Datum>, Cell<bool>)>,
-    by_key: HashMap<Vec<u8>, Vec<usize>>,
-}
-
-impl<'a> RightSide<'a> {
-    fn new(join: &'a Join) -> Self {
-        let (left, columns) = (join.left.columns(), join.right.columns());
-        let is_key = |expr: &Expr, own: &[ColumnId], other: &[ColumnId]| {
-            expr.reads(|column| own.contains(&column))
-                && !expr.reads(|column| other.contains(&column))
-                && !expr.is_volatile()
-        };
-        let conjuncts = match &join.condition.kind {
-            ExprKind::And(operands) => operands.as_slice(),
-            _ => std::slice::from_ref(&join.condition),
-        };
-        let pairs = conjuncts.iter().filter_map(equality).flat_map(|(a, b)| [(a, b), (b, a)]);
-        let (left_keys, right_keys) =
-            pairs.filter(|(a, b)| is_key(a, &left, &columns) && is_key(b, &columns, &left)).unzip();
-        RightSide { join, columns, left_keys, right_keys, table: OnceCell::new() }
     }
+}
 
-    fn table(&self, m: &mut Machine<'a>) -> Result<&Table> {
-        if let Some(table) = self.table.get() {
-            return Ok(table);
+impl<'a> Joined<'a> {
+    async fn candidates(&mut self, m: &mut Machine<'a>) -> Result<Candidates<'a>> {
+        let join = self.join;
+        if join.lateral || (self.table.is_none() && self.prefers_lookup(m)) {
+            self.lookups += 1;
+            let hints = Hints { conditions: vec![&join.condition], ..Hints::default() };
+            let rows = operators::open(m, &join.right, hints).await?;
+            return Ok(Candidates::Matching(rows.then(Step::Filter(&join.condition))));
         }
-        let (input, mut by_key, mut count) = (operators::open(m, &self.join.right)?, HashMap::new(), 0);
-        let rows = buffer::collect(m, input, self.columns.len(), |m| {
-            if let Some(key) = key(m, &self.right_keys)? {
-                by_key.entry(key).or_insert_with(Vec::new).push(count);
-            }
-            count += 1;
-            Ok((m.row(&self.columns), Cell::new(false)))
-        })?;
-        Ok(self.table.get_or_init(|| Table { rows, by_key }))
+        let table = self.table(m).await?;
+        let key = key(m, &table.left_keys).await?;
+        Ok(Candidates::Hashed(key.and_then(|key| table.chains.get(&key)).map(|(first, _)| *first)))
     }
 
-    /// Returns the rows that match the current left row.
-    fn matches(self: Rc<Self>, m: &mut Machine<'a>) -> Result<Cursor<'a>> {
-        self.table(m)?;
-        let Some(key) = key(m, &self.left_keys)? else { return Ok(Cursor::default()) };
-        let mut next = 0;
-        Ok(Cursor::new(move |m| {
-            let table = self.table(m)?;
-            for index in &table.by_key.get(&key).map_or(&[][..], Vec::as_slice)[next..] {
-                next += 1;
-                let (row, matched) = &table.rows[*index];
-                m.step()?;
-                m.set_row(&self.columns, row);
-                if is_true(m, &self.join.condition)? {
-                    matched.set(true);
-                    return Ok(true);
+    /// Returns true until the lookups have cost as much as reading the table, or if the table is too large for memory.
+    fn prefers_lookup(&self, m: &Machine<'_>) -> bool {
+        let Some((scan, _)) = self.join.lookup.then(|| algebra::filtered_scan(&self.join.right)).flatten() else {
+            return false;
+        };
+        self.lookups < MIN_LOOKUPS || {
+            let TableSize { rows, bytes } = m.backend.size(&scan.table);
+            let in_memory =
+                bytes.saturating_add(rows.saturating_mul(((self.columns.len() + 4) * size_of::<Datum>()) as u64));
+            self.lookups < rows / ROWS_PER_LOOKUP || in_memory > MAX_BUFFERED_BYTES as u64 / 4
+        }
+    }
+
+    async fn table(&mut self, m: &mut Machine<'a>) -> Result<&HashTable<'a>> {
+        let table = match self.table.take() {
+            Some(table) => table,
+            None => Box::pin(HashTable::build(m, self.join, &self.columns)).await?,
+        };
+        Ok(self.table.insert(table))
+    }
+
+    /// Returns the right rows that an outer join keeps, with NULL in the left columns.
+    async fn unmatched(&mut self, m: &mut Machine<'a>) -> Result<Cursor<'a>> {
+        if matches!(self.join.kind, JoinKind::Inner | JoinKind::Left) {
+            return Ok(Cursor::default());
+        }
+        let columns = [self.columns.clone(), self.join.left.columns()].concat();
+        let rows = self.table(m).await?.rows.iter().filter(|row| !row.matched).map(|row| row.values.clone());
+        Ok(Cursor::over(columns, rows.collect()))
+    }
+}
+
+/// All right rows, by the operands of the equalities that compare the left input with the right one.
+struct HashTable<'a> {
+    left_keys: Vec<&'a Expr>,
+    rows: Vec<HashedRow>,
+    /// The indexes of the first and last row for each key.
+    chains: HashMap<Vec<u8>, (usize, usize)>,
+    usage: Usage,
+}
+
+struct HashedRow {
+    values: Vec<Datum>,
+    matched: bool,
+    /// The index of the next row with the same key.
+    next: Option<usize>,
+}
+
+impl<'a> HashTable<'a> {
+    async fn build(m: &mut Machine<'a>, join: &'a Join, columns: &[ColumnId]) -> Result<HashTable<'a>> {
+        let (left_keys, right_keys) = equalities(join, columns);
+        let mut table = HashTable { left_keys, rows: Vec::new(), chains: HashMap::new(), usage: m.usage() };
+        let mut input = operators::open(m, &join.right, Hints::default()).await?;
+        while input.advance(m).await? {
+            let (index, key, values) = (table.rows.len(), key(m, &right_keys).await?, m.row(columns));
+            table.usage.add(key.as_deref().unwrap_or_default(), &values)?;
+            if let Some(key) = key {
+                let (_, last) = table.chains.entry(key).or_insert((index, index));
+                if let Some(previous) = table.rows.get_mut(std::mem::replace(last, index)) {
+                    previous.next = Some(index);
                 }
             }
-            Ok(false)
-        }))
+            table.rows.push(HashedRow { values, matched: false, next: None });
+        }
+        Ok(table)
     }
 
-    /// Returns the rows that have had no match, with NULL in the left columns.
-    fn unmatched(self: Rc<Self>) -> Cursor<'a> {
-        Cursor::lazy(move |m| {
-            let rows = self.table(m)?.rows.iter().filter(|(_, matched)| !matched.get()).map(|(row, _)| row.clone());
-            Ok(Cursor::over([self.columns.clone(), self.join.left.columns()].concat(), rows.collect()))
-        })
+    /// Writes the next row of a chain that satisfies the join's condition. Returns false if there is none.
+    async fn find(
+        &mut self,
+        m: &mut Machine<'a>,
+        next: &mut Option<usize>,
+        join: &'a Join,
+        columns: &[ColumnId],
+    ) -> Result<bool> {
+        while let Some(index) = *next {
+            let row = &mut self.rows[index];
+            *next = row.next;
+            m.step().await?;
+            m.set_row(columns, &row.values);
+            if is_true(m, &join.condition).await? {
+                row.matched = true;
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
-/// Returns the operands of an equality whose operands have the same keys if they are equal.
-fn equality(condition: &Expr) -> Option<(&Expr, &Expr)> {
-    let ExprKind::Call(call) = &condition.kind else { return None };
-    let [left, right] = call.arguments.as_slice() else { return None };
-    let is_integer = |expr: &Expr| matches!(expr.ty.id, TypeId::INT2 | TypeId::INT4 | TypeId::INT8);
-    // Row values with different field types have different keys, but comparing them is an error.
-    let is_record = matches!(left.ty.id, TypeId::RECORD | TypeId::RECORD_ARRAY);
-    let same_keys = (left.ty.id == right.ty.id && !is_record) || (is_integer(left) && is_integer(right));
-    (call.function.implementation == "=" && same_keys).then_some((left, right))
+/// Returns the left and the right operands of the equalities between the inputs.
+fn equalities<'a>(join: &'a Join, right: &[ColumnId]) -> (Vec<&'a Expr>, Vec<&'a Expr>) {
+    let left = join.left.columns();
+    let is_key = |expr: &Expr, own: &[ColumnId], other: &[ColumnId]| {
+        expr.reads(|column| own.contains(&column))
+            && !expr.reads(|column| other.contains(&column))
+            && !expr.is_volatile()
+    };
+    let pairs = join.condition.conjuncts().into_iter().filter_map(|condition| match &condition.kind {
+        ExprKind::Call(call) if call.comparison() == Some("=") => Some((&call.arguments[0], &call.arguments[1])),
+        _ => None,
+    });
+    pairs
+        .flat_map(|(a, b)| [(a, b), (b, a)])
+        .filter(|(a, b)| is_key(a, &left, right) && is_key(b, right, &left))
+        .unzip()
 }
 
 /// Returns the key of the current row, or `None` if a part is NULL.
-fn key<'a>(m: &mut Machine<'a>, parts: &[&'a Expr]) -> Result<Option<Vec<u8>>> {
-    let values = parts.iter().map(|part| evaluate(m, part)).collect::<Result<Vec<_>>>()?;
-    if values.iter().any(Datum::is_null) { Ok(None) } else { buffer::key(&values).map(Some) }
+async fn key<'a>(m: &mut Machine<'a>, parts: &[&'a Expr]) -> Result<Option<Vec<u8>>> {
+    let mut key = Vec::new();
+    for part in parts {
+        match evaluate(m, part).await? {
+            Datum::Null => return Ok(None),
+            value => value.append_key(&mut key)?,
+        }
+    }
+    Ok(Some(key))
 }

@@ -1,31 +1,36 @@
 //! The state that the operators of one running statement share.
 
-use super::buffer::SharedSpool;
-use super::{RowId, Storage};
+use super::backend::{Backend, RowId};
+use super::buffer::{self, Usage, ValueSet};
+use super::spool::Spool;
 use crate::algebra::{ColumnId, CommonTableId};
 use crate::functions::Environment;
 use crate::types::Datum;
 use atoll_model::Result;
 use std::collections::{HashMap, HashSet};
+use std::task::Poll;
 
 /// The number of steps between two checks for an interrupt.
 const INTERRUPT_INTERVAL: u32 = 1024;
 
 pub(super) struct Machine<'a> {
-    pub storage: &'a dyn Storage,
+    pub backend: &'a mut dyn Backend,
     pub environment: &'a dyn Environment,
     pub parameters: &'a [Datum],
     /// The current value of each column.
     registers: Vec<Datum>,
     /// The values for `ExprKind::Operand`, with the innermost last.
     pub operands: Vec<Datum>,
-    pub common_tables: HashMap<CommonTableId, SharedSpool<'a>>,
+    pub common_tables: HashMap<CommonTableId, Spool<'a>>,
     /// The rows of the uncorrelated subqueries, by their first column. Copies of a subquery thus share their rows.
-    pub subqueries: HashMap<ColumnId, SharedSpool<'a>>,
-    /// The results of the uncorrelated EXISTS subqueries, by their address.
-    pub existence: HashMap<usize, bool>,
+    pub subqueries: HashMap<ColumnId, Spool<'a>>,
+    /// The results of the uncorrelated subqueries that do not compare their rows with anything, by their address.
+    pub results: HashMap<usize, Datum>,
+    /// The right sides of IN, by their address. `None` marks one that must be evaluated for each row.
+    pub value_sets: HashMap<usize, Option<ValueSet>>,
     /// The rows that the statement has inserted, updated or deleted, with the OID of their table.
     pub changed: HashSet<(u32, RowId)>,
+    memory: Usage,
     steps: u32,
 }
 
@@ -33,21 +38,28 @@ impl<'a> Machine<'a> {
     pub fn new(
         columns: usize,
         parameters: &'a [Datum],
-        storage: &'a dyn Storage,
+        backend: &'a mut dyn Backend,
         environment: &'a dyn Environment,
     ) -> Self {
         Machine {
-            storage,
+            backend,
             environment,
             parameters,
             registers: vec![Datum::Null; columns],
             operands: Vec::new(),
             common_tables: HashMap::new(),
             subqueries: HashMap::new(),
-            existence: HashMap::new(),
+            results: HashMap::new(),
+            value_sets: HashMap::new(),
             changed: HashSet::new(),
+            memory: Usage::default(),
             steps: 0,
         }
+    }
+
+    /// Returns a new share of the statement's memory.
+    pub fn usage(&self) -> Usage {
+        self.memory.sibling()
     }
 
     pub fn get(&self, column: ColumnId) -> &Datum {
@@ -56,6 +68,14 @@ impl<'a> Machine<'a> {
 
     pub fn set(&mut self, column: ColumnId, value: Datum) {
         self.registers[column.index()] = value;
+    }
+
+    /// Returns the row ID in a column. It is NULL on the padded side of an outer join.
+    pub fn row_id(&self, column: ColumnId) -> Option<RowId> {
+        match self.get(column) {
+            Datum::Bytea(id) => Some(id.clone()),
+            _ => None,
+        }
     }
 
     pub fn row(&self, columns: &[ColumnId]) -> Vec<Datum> {
@@ -71,12 +91,24 @@ impl<'a> Machine<'a> {
 
     /// Returns bytes that are equal for rows with equal values in the columns.
     pub fn key(&self, columns: &[ColumnId]) -> Result<Vec<u8>> {
-        super::buffer::key(columns.iter().map(|column| self.get(*column)))
+        buffer::key(columns.iter().map(|column| self.get(*column)))
     }
 
-    /// Counts a unit of work, and occasionally checks whether the statement was cancelled.
-    pub fn step(&mut self) -> Result<()> {
+    /// Counts a unit of work. Occasionally lets other tasks run, and checks whether the statement was cancelled.
+    pub async fn step(&mut self) -> Result<()> {
         self.steps = (self.steps + 1) % INTERRUPT_INTERVAL;
-        if self.steps == 0 { self.environment.check_interrupt() } else { Ok(()) }
+        if self.steps != 0 {
+            return Ok(());
+        }
+        let mut has_yielded = false;
+        std::future::poll_fn(|context| {
+            if std::mem::replace(&mut has_yielded, true) {
+                return Poll::Ready(());
+            }
+            context.waker().wake_by_ref();
+            Poll::Pending
+        })
+        .await;
+        self.environment.check_interrupt()
     }
 }

@@ -4,24 +4,31 @@
 //! - Operators run as the plan has them, and compute a row only when it is requested.
 //! - Each column has one register. An operator returns a row by writing the registers of its columns, so a subquery
 //!   reads the columns of an enclosing query like its own.
+//! - The evaluator needs no particular runtime. It waits only for its [`Backend`], and yields during long work.
 
 mod aggregate;
+mod backend;
 mod buffer;
 mod cursor;
+mod expression;
 mod frame;
 mod join;
+mod limit;
+mod lock;
 mod machine;
 mod modify;
 mod operators;
 mod scalar;
+mod scan;
 mod sets;
+mod sort;
 mod source;
-mod storage;
+mod spool;
 mod subquery;
 mod subscript;
 mod window;
 
-pub use storage::{RowId, Storage, StoredRow};
+pub use backend::{Backend, LockRequest, Locked, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize};
 
 use crate::algebra::{ColumnId, Plan};
 use crate::functions::Environment;
@@ -44,27 +51,26 @@ impl<'a> Execution<'a> {
     /// Starts a plan, with one value for each of its parameters.
     ///
     /// # Errors
-    /// Those of the expressions that are evaluated before the first row, such as LIMIT.
+    /// Those of [`Backend::announce`].
     pub fn new(
         plan: &'a Plan,
         parameters: &'a [Datum],
-        storage: &'a dyn Storage,
+        backend: &'a mut dyn Backend,
         environment: &'a dyn Environment,
     ) -> Result<Self> {
         if parameters.len() != plan.parameters.len() {
             return Err(Error::internal("the number of parameters differs from that of the plan"));
         }
-        let mut machine = Machine::new(plan.column_types.len(), parameters, storage, environment);
-        let cursor = operators::open(&mut machine, &plan.root)?;
-        Ok(Execution { machine, cursor, columns: plan.root.columns() })
+        let mut machine = Machine::new(plan.column_types.len(), parameters, backend, environment);
+        scan::announce(&mut machine, &plan.root)?;
+        Ok(Execution { machine, cursor: operators::lazy(&plan.root, Default::default()), columns: plan.root.columns() })
     }
-}
 
-impl Iterator for Execution<'_> {
-    type Item = Result<Vec<Datum>>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let found = self.cursor.advance(&mut self.machine);
-        found.map(|found| found.then(|| self.machine.row(&self.columns))).transpose()
+    /// Returns the next row, or `None` at the end.
+    ///
+    /// # Errors
+    /// Those of the statement's expressions, constraints and backend.
+    pub async fn next_row(&mut self) -> Result<Option<Vec<Datum>>> {
+        Ok(self.cursor.advance(&mut self.machine).await?.then(|| self.machine.row(&self.columns)))
     }
 }

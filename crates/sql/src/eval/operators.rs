@@ -1,123 +1,117 @@
-//! Opens a cursor for a relation, and implements the operators that need no module of their own.
+//! Opens a cursor for a relation.
+//!
+//! Invariant: a relation is opened only when its first row is needed, so opening may already read its input.
 
-use super::buffer::{self, SharedSpool};
-use super::cursor::Cursor;
+use super::cursor::{Cursor, Operator, Step};
+use super::lock::RowLocks;
 use super::machine::Machine;
-use super::scalar::{evaluate, is_true};
-use super::{aggregate, join, modify, sets, source, window};
-use crate::algebra::{ColumnId, CommonTable, CommonTableId, Expr, Limit, Relation, RowLock, SortKey};
-use crate::stack;
-use atoll_model::{Error, ErrorKind, Result};
-use std::collections::HashSet;
+use super::spool::Spool;
+use super::{aggregate, join, limit, scan, sets, sort, source, window};
+use crate::algebra::{ColumnId, CommonTable, CommonTableId, Expr, Order, Relation};
+use crate::stack::Growing;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, Result};
 
-pub(super) fn open<'a>(m: &mut Machine<'a>, relation: &'a Relation) -> Result<Cursor<'a>> {
-    stack::grow(|| {
+/// What the operators above a relation will do with its rows. A relation may ignore all of it.
+#[derive(Default)]
+pub(super) struct Hints<'a> {
+    /// The conditions by which the rows will be filtered.
+    pub conditions: Vec<&'a Expr>,
+    /// The columns by which the rows will be sorted.
+    pub order: Vec<(ColumnId, Order)>,
+    /// The number of rows that will probably be read.
+    pub expected_rows: Option<usize>,
+    /// True if no more than `expected_rows` will be read.
+    pub is_exact: bool,
+}
+
+impl Hints<'_> {
+    /// Returns the hints for the input of an operator that keeps the order of its rows, but not their number.
+    pub fn approximate(self) -> Self {
+        Hints { conditions: Vec::new(), is_exact: false, ..self }
+    }
+
+    fn below_map(mut self, columns: &[(ColumnId, Expr)]) -> Self {
+        for (column, expr) in columns.iter().rev() {
+            let keys = self.order.iter_mut().filter(|(key, _)| key == column);
+            keys.for_each(|(key, _)| *key = expr.as_column().unwrap_or(*key));
+        }
+        Hints { conditions: Vec::new(), ..self }
+    }
+}
+
+pub(super) fn open<'a, 'm>(
+    m: &'m mut Machine<'a>,
+    relation: &'a Relation,
+    mut hints: Hints<'a>,
+) -> Growing<'m, Result<Cursor<'a>>> {
+    Growing(Box::pin(async move {
         Ok(match relation {
             Relation::Unit => Cursor::over(Vec::new(), vec![Vec::new()]),
-            Relation::Scan(scan) => source::scan(m, scan)?,
+            Relation::Scan(operator) => scan::open(m, operator, hints).await?,
             Relation::Values { columns, rows } => source::values(columns, rows),
-            Relation::Functions { calls, ordinality } => Cursor::lazy(|m| source::functions(m, calls, *ordinality)),
-            Relation::Filter(input, condition) => open(m, input)?.filter(|m| is_true(m, condition)),
-            Relation::Map(input, columns) => open(m, input)?.filter(|m| compute(m, columns).map(|()| true)),
-            Relation::Project(input, _) => open(m, input)?,
-            Relation::Join(operator) => join::open(m, operator)?,
-            Relation::Aggregate(input, operator) => Cursor::lazy(|m| aggregate::open(m, input, operator)),
-            Relation::Window(input, operator) => Cursor::lazy(|m| window::open(m, input, operator)),
-            Relation::Distinct(input, columns) => distinct(open(m, input)?, columns),
-            Relation::Sort(input, keys) => Cursor::lazy(|m| sort(m, input, keys)),
-            Relation::Limit(input, operator) => limit(m, input, operator)?,
-            Relation::Lock(input, locks) => open(m, input)?.filter(|m| lock(m, locks)),
-            Relation::SetOperation(operator) => sets::operation(operator),
+            Relation::Functions { calls, ordinality } => source::functions(m, calls, *ordinality).await?,
+            Relation::Filter(input, condition) => {
+                hints.conditions.push(condition);
+                open(m, input, Hints { is_exact: false, ..hints }).await?.then(Step::Filter(condition))
+            }
+            Relation::Map(input, columns) => open(m, input, hints.below_map(columns)).await?.then(Step::Map(columns)),
+            Relation::Project(input, _) => open(m, input, hints.below_map(&[])).await?,
+            Relation::Join(operator) => join::open(m, operator, hints).await?,
+            Relation::Aggregate(input, operator) => Box::pin(aggregate::open(m, input, operator)).await?,
+            Relation::Window(input, operator) => Box::pin(window::open(m, input, operator)).await?,
+            Relation::Distinct(input, columns) => {
+                open(m, input, Hints::default()).await?.then(Step::distinct(columns, m.usage()))
+            }
+            Relation::Sort(input, keys) => sort::open(m, input, keys, hints).await?,
+            Relation::Limit(input, operator) => limit::open(m, input, operator).await?,
+            Relation::Lock(input, locks) => {
+                let hints = Hints { expected_rows: hints.expected_rows, ..Hints::default() };
+                open(m, input, hints).await?.then(Step::Lock(RowLocks::new(input, locks)))
+            }
+            Relation::SetOperation(operator) => sets::operation(m, operator).await?,
             Relation::With(input, tables) => with(m, input, tables)?,
             Relation::CommonTableScan { id, columns, .. } => common_table(m, *id)?.read(columns.clone()),
-            Relation::Recursion(operator) => sets::recursion(operator),
-            Relation::Modify(input, operator) => open(m, input)?.filter(|m| modify::apply(m, operator)),
+            Relation::Recursion(operator) => sets::recursion(m, operator),
+            Relation::Modify(input, operator) => open(m, input, Hints::default()).await?.then(Step::Modify(operator)),
         })
-    })
-}
-
-/// Evaluates each expression into its column.
-pub(super) fn compute<'a>(m: &mut Machine<'a>, columns: &'a [(ColumnId, Expr)]) -> Result<()> {
-    for (column, expr) in columns {
-        let value = evaluate(m, expr)?;
-        m.set(*column, value);
-    }
-    Ok(())
-}
-
-/// Keeps the first row for each combination of values in `columns`.
-pub(super) fn distinct<'a>(input: Cursor<'a>, columns: &'a [ColumnId]) -> Cursor<'a> {
-    let mut seen = HashSet::new();
-    input.filter(move |m| {
-        buffer::check_size(seen.len(), columns.len())?;
-        Ok(seen.insert(m.key(columns)?))
-    })
-}
-
-/// Sorts the input. Rows with equal keys keep their order.
-fn sort<'a>(m: &mut Machine<'a>, input: &'a Relation, keys: &'a [SortKey]) -> Result<Cursor<'a>> {
-    let (columns, input) = (input.columns(), open(m, input)?);
-    let mut rows = buffer::collect(m, input, columns.len(), |m| {
-        let mut key = Vec::new();
-        keys.iter()
-            .try_for_each(|SortKey { expr, order }| buffer::append_sort_key(&evaluate(m, expr)?, *order, &mut key))?;
-        Ok((key, m.row(&columns)))
-    })?;
-    rows.sort_by(|(a, _), (b, _)| a.cmp(b));
-    Ok(Cursor::over(columns, rows.into_iter().map(|(_, row)| row).collect()))
-}
-
-fn limit<'a>(m: &mut Machine<'a>, input: &'a Relation, limit: &'a Limit) -> Result<Cursor<'a>> {
-    let mut count = |expr: &'a Option<Expr>, kind, clause| -> Result<Option<i64>> {
-        let Some(expr) = expr else { return Ok(None) };
-        match evaluate(m, expr)?.get::<Option<i64>>()? {
-            Some(..0) => Err(Error::new(kind, format!("{clause} must not be negative"))),
-            count => Ok(count),
-        }
-    };
-    let mut skipped = count(&limit.offset, ErrorKind::InvalidOffset, "OFFSET")?.unwrap_or(0);
-    let mut remaining = count(&limit.count, ErrorKind::InvalidLimit, "LIMIT")?.unwrap_or(i64::MAX);
-    let (mut input, mut last_key) = (open(m, input)?, None);
-    Ok(Cursor::new(move |m| {
-        if remaining == 0 {
-            return Ok(last_key.is_some() && input.advance(m)? && last_key == Some(m.key(&limit.ties)?));
-        }
-        while skipped > 0 && input.advance(m)? {
-            skipped -= 1;
-        }
-        let found = input.advance(m)?;
-        remaining -= 1;
-        if found && remaining == 0 && !limit.ties.is_empty() {
-            last_key = Some(m.key(&limit.ties)?);
-        }
-        Ok(found)
     }))
 }
 
-/// Locks the table rows behind the current row. Returns false if the row is skipped.
-fn lock(m: &Machine<'_>, locks: &[RowLock]) -> Result<bool> {
-    for RowLock { table, row_id, strength, wait } in locks {
-        let id = m.get(*row_id).get()?;
-        if m.changed.contains(&(table.oid, id)) || !m.storage.lock(table, id, *strength, *wait)? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+/// Returns a cursor that opens the relation when its first row is requested.
+pub(super) fn lazy<'a>(relation: &'a Relation, hints: Hints<'a>) -> Cursor<'a> {
+    Cursor::new(Lazy { unopened: Some((relation, hints)), cursor: Cursor::default() })
 }
 
-fn common_table<'a>(m: &Machine<'a>, id: CommonTableId) -> Result<SharedSpool<'a>> {
+struct Lazy<'a> {
+    unopened: Option<(&'a Relation, Hints<'a>)>,
+    cursor: Cursor<'a>,
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for Lazy<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        if let Some((relation, hints)) = self.unopened.take() {
+            self.cursor = open(m, relation, hints).await?;
+        }
+        self.cursor.advance(m).await
+    }
+}
+
+fn common_table<'a>(m: &Machine<'a>, id: CommonTableId) -> Result<Spool<'a>> {
     m.common_tables.get(&id).cloned().ok_or_else(|| Error::internal("a common table is read outside its WITH"))
 }
 
 fn with<'a>(m: &mut Machine<'a>, input: &'a Relation, tables: &'a [CommonTable]) -> Result<Cursor<'a>> {
     for table in tables {
         if table.correlated || !m.common_tables.contains_key(&table.id) {
-            let source = Cursor::lazy(|m| open(m, &table.relation));
-            m.common_tables.insert(table.id, SharedSpool::new(source, table.relation.columns()));
+            m.common_tables.insert(table.id, Spool::new(&table.relation, m.usage()));
         }
     }
     // Changes whose rows were not all read complete after the main statement, in PostgreSQL's order.
-    tables.iter().rev().filter(|table| table.modifies).try_fold(open(m, input)?, |cursor, table| {
-        Ok(cursor.chain(common_table(m, table.id)?.read(Vec::new()).filter(|_| Ok(false))))
-    })
+    let mut cursors = vec![lazy(input, Hints::default())];
+    for table in tables.iter().rev().filter(|table| table.modifies) {
+        cursors.push(common_table(m, table.id)?.read(Vec::new()).filter(|_| Ok(false)));
+    }
+    Ok(Cursor::chain(cursors))
 }

@@ -1,9 +1,11 @@
-//! Evaluates expressions.
+//! Evaluates expressions that do not wait.
 //!
-//! Invariant: operands are evaluated from left to right, and only as far as the result requires.
+//! Invariant: operands are evaluated from left to right. AND, OR, CASE and COALESCE evaluate only those that their
+//! result requires.
 
+use super::buffer::ValueSet;
 use super::machine::Machine;
-use super::{source, subquery, subscript};
+use super::{source, subscript};
 use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall, Test};
 use crate::catalog::TypeId;
 use crate::functions::{Call, Implementation};
@@ -12,28 +14,17 @@ use crate::types::{Array, Datum, Dimension, Record, Type};
 use atoll_model::{Error, Result};
 use std::cmp::Ordering;
 
-pub(super) fn evaluate<'a>(m: &mut Machine<'a>, expr: &'a Expr) -> Result<Datum> {
+pub(super) fn evaluate(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
     match &expr.kind {
         ExprKind::Constant(value) => Ok(value.clone()),
         ExprKind::Column(column) => Ok(m.get(*column).clone()),
+        ExprKind::Parameter(index) => Ok(m.parameters[*index].clone()),
         _ => stack::grow(|| compound(m, expr)),
     }
 }
 
-pub(super) fn evaluate_all<'a>(m: &mut Machine<'a>, exprs: &'a [Expr]) -> Result<Vec<Datum>> {
-    exprs.iter().map(|expr| evaluate(m, expr)).collect()
-}
-
-pub(super) fn is_true<'a>(m: &mut Machine<'a>, condition: &'a Expr) -> Result<bool> {
-    Ok(matches!(evaluate(m, condition)?, Datum::Bool(true)))
-}
-
-fn compound<'a>(m: &mut Machine<'a>, expr: &'a Expr) -> Result<Datum> {
-    let ty = &expr.ty;
+fn compound(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
     match &expr.kind {
-        ExprKind::Constant(_) | ExprKind::Column(_) => evaluate(m, expr),
-        ExprKind::Parameter(index) => Ok(m.parameters[*index].clone()),
-        ExprKind::Operand => m.operands.last().cloned().ok_or_else(|| Error::internal("an operand is not in scope")),
         ExprKind::Let(value, body) => {
             let value = evaluate(m, value)?;
             with_operand(m, value, body)
@@ -42,61 +33,99 @@ fn compound<'a>(m: &mut Machine<'a>, expr: &'a Expr) -> Result<Datum> {
             Datum::Array(array) => Ok(array.map(body.ty.id, |element| with_operand(m, element.clone(), body))?.into()),
             _ => Ok(Datum::Null),
         },
-        ExprKind::Call(call) => match call.arguments.as_slice() {
-            [only] => evaluate(m, only).and_then(|only| invoke(m, call, &[only], ty)),
-            [_, _] => pair(m, call).and_then(|arguments| invoke(m, call, &arguments, ty)),
-            all => evaluate_all(m, all).and_then(|arguments| invoke(m, call, &arguments, ty)),
-        },
-        ExprKind::Convert(conversion, operand) => {
-            evaluate(m, operand).and_then(|value| convert(m, *conversion, value, ty))
-        }
         ExprKind::And(operands) => connective(false, operands.iter().map(|operand| evaluate(m, operand))),
         ExprKind::Or(operands) => connective(true, operands.iter().map(|operand| evaluate(m, operand))),
-        ExprKind::Not(operand) => Ok(evaluate(m, operand)?.get::<Option<bool>>()?.map(|value| !value).into()),
-        ExprKind::Test(kind, operand) => Ok(test(*kind, &evaluate(m, operand)?).into()),
-        ExprKind::Distinct(call) => match pair(m, call)? {
-            [left, right] if left.is_null() || right.is_null() => Ok((left.is_null() != right.is_null()).into()),
-            operands => Ok((predicate(m, call, &operands)? == Datum::Bool(false)).into()),
-        },
-        ExprKind::NullIf(call) => {
-            let operands = pair(m, call)?;
-            Ok(if predicate(m, call, &operands)? == Datum::Bool(true) { Datum::Null } else { operands[0].clone() })
+        ExprKind::Case(branches, otherwise) => {
+            for (condition, result) in branches {
+                if evaluate(m, condition)? == Datum::Bool(true) {
+                    return evaluate(m, result);
+                }
+            }
+            evaluate(m, otherwise)
         }
-        ExprKind::Any(call) => quantified(m, call, true),
-        ExprKind::All(call) => quantified(m, call, false),
-        ExprKind::CompareRows(calls) => compare_rows(m, calls),
-        ExprKind::Case(branches, otherwise) => case(m, branches, otherwise),
         ExprKind::Coalesce(operands) => {
             let mut values = operands.iter().map(|operand| evaluate(m, operand));
             values.find(|value| !matches!(value, Ok(Datum::Null))).unwrap_or(Ok(Datum::Null))
         }
-        ExprKind::Greatest(operands) => extreme(evaluate_all(m, operands)?, Ordering::Greater),
-        ExprKind::Least(operands) => extreme(evaluate_all(m, operands)?, Ordering::Less),
-        ExprKind::Array(elements) => {
-            let nested = elements.first().is_some_and(|first| first.ty.id == ty.id);
-            array(ty, evaluate_all(m, elements)?, nested)
+        ExprKind::Any(call) if let Some(result) = in_constant_list(m, call)? => Ok(result),
+        // The most common operations need no allocation for their operands.
+        ExprKind::Convert(_, only) | ExprKind::Not(only) | ExprKind::Test(_, only) => {
+            evaluate(m, only).and_then(|only| combine(m, expr, &[only]))
         }
-        ExprKind::Row(fields) => source::record(ty, evaluate_all(m, fields)?),
-        ExprKind::Field(record, index) => {
-            let record = evaluate(m, record)?;
-            Ok(record.get::<Option<&Record>>()?.and_then(|record| record.values().get(*index)).cloned().into())
+        ExprKind::Call(call) if let [left, right] = call.arguments.as_slice() => {
+            let operands = [evaluate(m, left)?, evaluate(m, right)?];
+            invoke(m, call, &operands, &expr.ty)
         }
-        ExprKind::Subscript(base, subscripts) => subscript::fetch(m, base, subscripts),
-        ExprKind::Assign(base, subscripts, value) => subscript::assign(m, base, subscripts, value),
-        ExprKind::Subquery(query) => subquery::evaluate(m, query, ty),
+        _ => {
+            let values = expr.operands().into_iter().map(|operand| evaluate(m, operand));
+            values.collect::<Result<Vec<_>>>().and_then(|values| combine(m, expr, &values))
+        }
     }
 }
 
-fn with_operand<'a>(m: &mut Machine<'a>, operand: Datum, body: &'a Expr) -> Result<Datum> {
+/// Computes an operation that needs all its operands, from their values in the order of [`Expr::operands`].
+pub(super) fn combine(m: &Machine<'_>, expr: &Expr, values: &[Datum]) -> Result<Datum> {
+    let ty = &expr.ty;
+    match (&expr.kind, values) {
+        (ExprKind::Operand, _) => m.operands.last().cloned().ok_or_else(|| Error::internal("no operand is in scope")),
+        (ExprKind::Call(call), _) => invoke(m, call, values, ty),
+        (ExprKind::Convert(conversion, _), [value]) => convert(m, *conversion, value.clone(), ty),
+        (ExprKind::Not(_), [value]) => Ok(value.get::<Option<bool>>()?.map(|value| !value).into()),
+        (ExprKind::Test(kind, _), [value]) => Ok(test(*kind, value).into()),
+        (ExprKind::Distinct(_), [left, right]) if left.is_null() || right.is_null() => {
+            Ok((left.is_null() != right.is_null()).into())
+        }
+        (ExprKind::Distinct(call), _) => Ok((predicate(m, call, values)? == Datum::Bool(false)).into()),
+        (ExprKind::NullIf(call), [left, _]) => {
+            Ok(if predicate(m, call, values)? == Datum::Bool(true) { Datum::Null } else { left.clone() })
+        }
+        (ExprKind::Any(call) | ExprKind::All(call), [left, array]) => {
+            let Datum::Array(array) = array else { return Ok(Datum::Null) };
+            let results = array.elements().iter().map(|element| predicate(m, call, &[left.clone(), element.clone()]));
+            connective(matches!(expr.kind, ExprKind::Any(_)), results)
+        }
+        (ExprKind::CompareRows(calls), _) => compare_rows(m, calls, values),
+        (ExprKind::Greatest(_), _) => extreme(values, Ordering::Greater),
+        (ExprKind::Least(_), _) => extreme(values, Ordering::Less),
+        (ExprKind::Array(elements), _) => {
+            array(ty, values.to_vec(), elements.first().is_some_and(|first| first.ty.id == ty.id))
+        }
+        (ExprKind::Row(_), _) => source::record(ty, values.to_vec()),
+        (ExprKind::Field(_, index), [record]) => {
+            Ok(record.get::<Option<&Record>>()?.and_then(|record| record.values().get(*index)).cloned().into())
+        }
+        (ExprKind::Subscript(_, subscripts), [base, indexes @ ..]) => subscript::fetch(base, subscripts, indexes),
+        (ExprKind::Assign(base, subscripts, _), [old, new, indexes @ ..]) => {
+            subscript::assign(base.ty.id, old, subscripts, indexes, new)
+        }
+        _ => Err(Error::internal("an expression cannot be computed from its operands")),
+    }
+}
+
+fn with_operand(m: &mut Machine<'_>, operand: Datum, body: &Expr) -> Result<Datum> {
     m.operands.push(operand);
     let result = evaluate(m, body);
     m.operands.pop();
     result
 }
 
-/// Evaluates the arguments of a binary operator.
-fn pair<'a>(m: &mut Machine<'a>, call: &'a FunctionCall) -> Result<[Datum; 2]> {
-    Ok([evaluate(m, &call.arguments[0])?, evaluate(m, &call.arguments[1])?])
+/// Evaluates `value = ANY (array)` with a hash table. Returns `None` if the array can differ between rows.
+fn in_constant_list(m: &mut Machine<'_>, call: &FunctionCall) -> Result<Option<Datum>> {
+    let (address, [value, array]) = (std::ptr::from_ref(call).addr(), call.arguments.as_slice()) else {
+        return Ok(None);
+    };
+    if !m.value_sets.contains_key(&address) {
+        let set = match (call.comparison() == Some("=") && array.is_constant()).then(|| evaluate(m, array)) {
+            Some(Ok(Datum::Array(array))) => Some(ValueSet::new(array.elements())?),
+            _ => None,
+        };
+        m.value_sets.insert(address, set);
+    }
+    if m.value_sets[&address].is_none() {
+        return Ok(None);
+    }
+    let value = evaluate(m, value)?;
+    m.value_sets[&address].as_ref().map(|set| set.test(&value)).transpose()
 }
 
 /// Returns what the code of `call` receives.
@@ -116,17 +145,14 @@ pub(super) fn invocation<'c>(
 }
 
 fn invoke(m: &Machine<'_>, call: &FunctionCall, arguments: &[Datum], result_type: &Type) -> Result<Datum> {
-    if call.function.strict && arguments.iter().any(Datum::is_null) {
-        return Ok(Datum::Null);
-    }
-    let invocation = invocation(m, call, arguments, result_type);
     match call.code {
-        Some(Implementation::Scalar(code)) => code(&invocation),
-        _ => m.environment.call_session_function(call.function, &invocation),
+        _ if call.function.strict && arguments.iter().any(Datum::is_null) => Ok(Datum::Null),
+        Some(Implementation::Scalar(code)) => code(&invocation(m, call, arguments, result_type)),
+        _ => Err(Error::unsupported(format!("function {:?} is not supported here", call.function))),
     }
 }
 
-fn predicate(m: &Machine<'_>, call: &FunctionCall, operands: &[Datum; 2]) -> Result<Datum> {
+fn predicate(m: &Machine<'_>, call: &FunctionCall, operands: &[Datum]) -> Result<Datum> {
     invoke(m, call, operands, &TypeId::BOOL.into())
 }
 
@@ -140,17 +166,41 @@ fn convert(m: &Machine<'_>, conversion: Conversion, value: Datum, target: &Type)
     }
 }
 
-/// Computes OR if `decisive` is true, and AND otherwise. Stops at the first decisive value.
-pub(super) fn connective(decisive: bool, values: impl Iterator<Item = Result<Datum>>) -> Result<Datum> {
-    let mut result = Datum::Bool(!decisive);
+/// The AND or OR of the values so far.
+pub(super) struct Connective {
+    /// The value that decides the result: true for OR, and false for AND.
+    decisive: bool,
+    result: Option<bool>,
+}
+
+impl Connective {
+    pub fn new(decisive: bool) -> Self {
+        Connective { decisive, result: Some(!decisive) }
+    }
+
+    /// Adds a value. Returns true if further values cannot change the result.
+    pub fn is_decided_by(&mut self, value: &Datum) -> bool {
+        match value {
+            Datum::Bool(value) if *value == self.decisive => self.result = Some(self.decisive),
+            Datum::Null => self.result = None,
+            _ => {}
+        }
+        self.result == Some(self.decisive)
+    }
+
+    pub fn value(&self) -> Datum {
+        self.result.into()
+    }
+}
+
+fn connective(decisive: bool, values: impl Iterator<Item = Result<Datum>>) -> Result<Datum> {
+    let mut result = Connective::new(decisive);
     for value in values {
-        match value?.get::<Option<bool>>()? {
-            Some(value) if value == decisive => return Ok(decisive.into()),
-            Some(_) => {}
-            None => result = Datum::Null,
+        if result.is_decided_by(&value?) {
+            break;
         }
     }
-    Ok(result)
+    Ok(result.value())
 }
 
 fn test(test: Test, value: &Datum) -> bool {
@@ -164,16 +214,10 @@ fn test(test: Test, value: &Datum) -> bool {
     }
 }
 
-fn quantified<'a>(m: &mut Machine<'a>, call: &'a FunctionCall, any: bool) -> Result<Datum> {
-    let [left, Datum::Array(array)] = pair(m, call)? else { return Ok(Datum::Null) };
-    connective(any, array.elements().iter().map(|element| predicate(m, call, &[left.clone(), element.clone()])))
-}
-
-fn compare_rows<'a>(m: &mut Machine<'a>, calls: &'a [FunctionCall]) -> Result<Datum> {
+fn compare_rows(m: &Machine<'_>, calls: &[FunctionCall], values: &[Datum]) -> Result<Datum> {
     let mut result = Datum::Null;
-    for call in calls {
-        let operands = pair(m, call)?;
-        result = predicate(m, call, &operands)?;
+    for (call, operands) in calls.iter().zip(values.chunks_exact(2)) {
+        result = predicate(m, call, operands)?;
         if result.is_null() || operands[0].compare(&operands[1])?.is_ne() {
             break;
         }
@@ -181,20 +225,12 @@ fn compare_rows<'a>(m: &mut Machine<'a>, calls: &'a [FunctionCall]) -> Result<Da
     Ok(result)
 }
 
-fn case<'a>(m: &mut Machine<'a>, branches: &'a [(Expr, Expr)], otherwise: &'a Expr) -> Result<Datum> {
-    for (condition, result) in branches {
-        if is_true(m, condition)? {
-            return evaluate(m, result);
-        }
-    }
-    evaluate(m, otherwise)
-}
-
 /// Returns the first value that no other exceeds in `direction`. NULLs are ignored.
-fn extreme(values: Vec<Datum>, direction: Ordering) -> Result<Datum> {
-    values.into_iter().filter(|value| !value.is_null()).try_fold(Datum::Null, |best, value| {
-        Ok(if best.is_null() || value.compare(&best)? == direction { value } else { best })
-    })
+fn extreme(values: &[Datum], direction: Ordering) -> Result<Datum> {
+    let best = values.iter().filter(|value| !value.is_null()).try_fold(&Datum::Null, |best, value| {
+        Ok(if best.is_null() || value.compare(best)? == direction { value } else { best })
+    });
+    best.cloned()
 }
 
 /// Builds an array of type `ty` from its elements, or from arrays if `nested` is true.

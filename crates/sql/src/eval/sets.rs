@@ -1,59 +1,83 @@
 //! Set operations and recursive unions. Rows are compared as in GROUP BY, so NULL equals NULL.
 
-use super::buffer::{self, SharedSpool};
-use super::cursor::Cursor;
-use super::operators;
+use super::buffer::{KeySet, Usage};
+use super::cursor::{Cursor, Operator, Step};
+use super::machine::Machine;
+use super::operators::{self, Hints};
+use super::spool::Spool;
 use crate::algebra::{ColumnId, Recursion, Relation, SetOperation, SetOperator};
-use std::collections::{HashMap, HashSet};
+use crate::types::Datum;
+use atoll_macros::dyn_async;
+use atoll_model::Result;
+use std::collections::HashMap;
 
 /// Returns a cursor that copies the rows of `input` to `columns`.
 fn renamed<'a>(input: &'a Relation, columns: &'a [ColumnId]) -> Cursor<'a> {
-    Cursor::lazy(move |m| {
-        let sources = input.columns();
-        Ok(operators::open(m, input)?.filter(move |m| {
-            columns.iter().zip(&sources).for_each(|(column, source)| m.set(*column, m.get(*source).clone()));
-            Ok(true)
-        }))
-    })
+    operators::lazy(input, Hints::default()).then(Step::Copy(input.columns(), columns))
 }
 
-pub(super) fn operation(operation: &SetOperation) -> Cursor<'_> {
+pub(super) async fn operation<'a>(m: &mut Machine<'a>, operation: &'a SetOperation) -> Result<Cursor<'a>> {
     let columns = operation.columns.as_slice();
-    let (left, right) = (renamed(&operation.left, columns), renamed(&operation.right, columns));
-    let deduplicated = |rows| if operation.all { rows } else { operators::distinct(rows, columns) };
+    let (left, mut right) = (renamed(&operation.left, columns), renamed(&operation.right, columns));
+    let distinct = (!operation.all).then(|| Step::distinct(columns, m.usage()));
+    let deduplicated = |rows: Cursor<'a>| distinct.into_iter().fold(rows, Cursor::then);
     if operation.operator == SetOperator::Union {
-        return deduplicated(left.chain(right));
+        return Ok(deduplicated(Cursor::chain([left, right])));
     }
-    let left = deduplicated(left);
-    Cursor::lazy(move |m| {
-        let mut counts: HashMap<Vec<u8>, usize> = HashMap::new();
-        for key in buffer::collect(m, right, columns.len(), |m| m.key(columns))? {
-            *counts.entry(key).or_default() += 1;
+    let (mut counts, mut usage) = (HashMap::<Vec<u8>, usize>::new(), m.usage());
+    while right.advance(m).await? {
+        let key = m.key(columns)?;
+        if !counts.contains_key(&key) {
+            usage.add(&key, &[])?;
         }
-        // Each right row cancels or confirms one left row.
-        Ok(left.filter(move |m| {
-            let count = counts.get_mut(&m.key(columns)?).filter(|count| **count > 0);
-            Ok(count.map(|count| *count -= 1).is_some() == (operation.operator == SetOperator::Intersect))
-        }))
+        *counts.entry(key).or_default() += 1;
+    }
+    // Each right row cancels or confirms one left row.
+    Ok(deduplicated(left).holding(usage).filter(move |m| {
+        let count = counts.get_mut(&m.key(columns)?).filter(|count| **count > 0);
+        Ok(count.map(|count| *count -= 1).is_some() == (operation.operator == SetOperator::Intersect))
+    }))
+}
+
+pub(super) fn recursion<'a>(m: &Machine<'a>, recursion: &'a Recursion) -> Cursor<'a> {
+    let iteration = renamed(&recursion.initial, &recursion.columns);
+    Cursor::new(Iterations {
+        recursion,
+        iteration,
+        produced: Vec::new(),
+        usage: m.usage(),
+        seen: KeySet::new(m.usage()),
     })
 }
 
-pub(super) fn recursion(recursion: &Recursion) -> Cursor<'_> {
-    let columns = recursion.columns.as_slice();
-    let (mut iteration, mut produced, mut seen) = (renamed(&recursion.initial, columns), Vec::new(), HashSet::new());
-    Cursor::new(move |m| {
+struct Iterations<'a> {
+    recursion: &'a Recursion,
+    iteration: Cursor<'a>,
+    /// The rows of the current iteration so far.
+    produced: Vec<Vec<Datum>>,
+    usage: Usage,
+    seen: KeySet,
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for Iterations<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        let (recursion, columns) = (self.recursion, self.recursion.columns.as_slice());
         loop {
-            while iteration.advance(m)? {
-                if !recursion.distinct || seen.insert(m.key(columns)?) {
-                    produced.push(m.row(columns));
-                    return buffer::check_size(produced.len().max(seen.len()), columns.len()).map(|()| true);
+            while self.iteration.advance(m).await? {
+                if !recursion.distinct || self.seen.insert(m.key(columns)?)? {
+                    let row = m.row(columns);
+                    self.usage.add(&[], &row)?;
+                    self.produced.push(row);
+                    return Ok(true);
                 }
             }
-            if produced.is_empty() {
+            if self.produced.is_empty() {
                 return Ok(false);
             }
-            m.common_tables.insert(recursion.id, SharedSpool::of_rows(std::mem::take(&mut produced)));
-            iteration = renamed(&recursion.step, columns);
+            m.common_tables.insert(recursion.id, Spool::of_rows(std::mem::take(&mut self.produced)));
+            self.iteration = renamed(&recursion.step, columns);
+            self.usage.clear();
         }
-    })
+    }
 }

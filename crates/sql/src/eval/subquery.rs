@@ -2,43 +2,80 @@
 //!
 //! Invariant: the rows of an uncorrelated subquery are computed at most once in a statement.
 
-use super::buffer::{self, SharedSpool};
+use super::buffer::ValueSet;
 use super::cursor::Cursor;
+use super::expression;
 use super::machine::Machine;
-use super::{operators, scalar};
-use crate::algebra::{Subquery, SubqueryKind};
+use super::operators::{self, Hints};
+use super::scalar::{self, Connective};
+use super::spool::Spool;
+use crate::algebra::{Expr, Subquery, SubqueryKind};
 use crate::types::{Array, Datum, Type};
 use atoll_model::{Error, ErrorKind, Result};
 
-pub(super) fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty: &Type) -> Result<Datum> {
-    if subquery.kind == SubqueryKind::Exists {
-        return exists(m, subquery).map(Datum::Bool);
+pub(super) async fn evaluate<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, ty: &Type) -> Result<Datum> {
+    let address = std::ptr::from_ref(subquery).addr();
+    if let Some(result) = m.results.get(&address) {
+        return Ok(result.clone());
     }
-    let mut rows = open(m, subquery)?;
-    let mut values = std::iter::from_fn(|| match rows.advance(m) {
-        Ok(true) => Some(scalar::evaluate(m, &subquery.value)),
-        Ok(false) => None,
-        Err(error) => Some(Err(error)),
-    });
-    match subquery.kind {
-        SubqueryKind::Exists | SubqueryKind::Any => scalar::connective(true, values),
-        SubqueryKind::All => scalar::connective(false, values),
-        SubqueryKind::Single => match (values.next().transpose()?, values.next().transpose()?) {
-            (value, None) => Ok(value.into()),
-            _ => Err(Error::new(
-                ErrorKind::Cardinality,
-                "more than one row returned by a subquery used as an expression",
-            )),
-        },
+    let result = match subquery.kind {
+        SubqueryKind::Exists => {
+            let hints = Hints { expected_rows: Some(1), ..Hints::default() };
+            Datum::Bool(operators::open(m, &subquery.relation, hints).await?.advance(m).await?)
+        }
+        SubqueryKind::Any | SubqueryKind::All => return quantified(m, subquery).await,
+        SubqueryKind::Single => single(m, subquery).await?,
         SubqueryKind::Array => {
-            let checked = values.enumerate().map(|(count, value)| buffer::check_size(count, 1).and(value));
-            let (parts, nested) = (checked.collect::<Result<Vec<_>>>()?, subquery.value.ty.id == ty.id);
+            let (parts, nested) = (values(m, subquery, &subquery.value).await?, subquery.value.ty.id == ty.id);
             if nested {
                 parts.iter().try_for_each(check_subarray)?;
             }
-            scalar::array(ty, parts, nested)
+            scalar::array(ty, parts, nested)?
         }
+    };
+    if !subquery.correlated && (subquery.kind == SubqueryKind::Exists || subquery.value.as_column().is_some()) {
+        m.results.insert(address, result.clone());
     }
+    Ok(result)
+}
+
+/// Evaluates `value` for each row of the subquery.
+pub(super) async fn values<'a>(m: &mut Machine<'a>, subquery: &'a Subquery, value: &'a Expr) -> Result<Vec<Datum>> {
+    let (mut rows, mut values, mut usage) = (open(m, subquery), Vec::new(), m.usage());
+    while rows.advance(m).await? {
+        values.push(expression::evaluate(m, value).await?);
+        usage.add(&[], &values[values.len() - 1..])?;
+    }
+    Ok(values)
+}
+
+async fn single<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Datum> {
+    let mut rows = open(m, subquery);
+    if !rows.advance(m).await? {
+        return Ok(Datum::Null);
+    }
+    let value = expression::evaluate(m, &subquery.value).await?;
+    if rows.advance(m).await? {
+        let message = "more than one row returned by a subquery used as an expression";
+        return Err(Error::new(ErrorKind::Cardinality, message));
+    }
+    Ok(value)
+}
+
+async fn quantified<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Datum> {
+    if let Some((outer, inner)) = subquery.as_membership() {
+        let address = std::ptr::from_ref(subquery).addr();
+        if !m.value_sets.contains_key(&address) {
+            let set = ValueSet::new(&values(m, subquery, inner).await?)?;
+            m.value_sets.insert(address, Some(set));
+        }
+        let is_empty = m.value_sets[&address].as_ref().is_none_or(ValueSet::is_empty);
+        let value = if is_empty { Datum::Null } else { expression::evaluate(m, outer).await? };
+        return m.value_sets[&address].as_ref().map_or(Ok(Datum::Null), |set| set.test(&value));
+    }
+    let (mut rows, mut result) = (open(m, subquery), Connective::new(subquery.kind == SubqueryKind::Any));
+    while rows.advance(m).await? && !result.is_decided_by(&expression::evaluate(m, &subquery.value).await?) {}
+    Ok(result.value())
 }
 
 fn check_subarray(part: &Datum) -> Result<()> {
@@ -51,24 +88,9 @@ fn check_subarray(part: &Datum) -> Result<()> {
     }
 }
 
-fn exists<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<bool> {
-    let address = std::ptr::from_ref(subquery).addr();
-    if let Some(found) = m.existence.get(&address) {
-        return Ok(*found);
-    }
-    let found = operators::open(m, &subquery.relation)?.advance(m)?;
-    if !subquery.correlated {
-        m.existence.insert(address, found);
-    }
-    Ok(found)
-}
-
-fn open<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Cursor<'a>> {
+fn open<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Cursor<'a> {
     let columns = if subquery.correlated { Vec::new() } else { subquery.relation.columns() };
-    let Some(first) = columns.first() else { return operators::open(m, &subquery.relation) };
-    let spool = m
-        .subqueries
-        .entry(*first)
-        .or_insert_with(|| SharedSpool::new(Cursor::lazy(|m| operators::open(m, &subquery.relation)), columns.clone()));
-    Ok(spool.clone().read(columns))
+    let Some(first) = columns.first() else { return operators::lazy(&subquery.relation, Hints::default()) };
+    let usage = m.usage();
+    m.subqueries.entry(*first).or_insert_with(|| Spool::new(&subquery.relation, usage)).clone().read(columns)
 }

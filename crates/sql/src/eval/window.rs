@@ -3,10 +3,10 @@
 use super::aggregate::{self, Running};
 use super::buffer;
 use super::cursor::Cursor;
+use super::expression::evaluate;
 use super::frame::{Frames, Partition};
 use super::machine::Machine;
-use super::operators;
-use super::scalar::evaluate;
+use super::operators::{self, Hints};
 use crate::algebra::{ColumnId, Order, Relation, Window, WindowCall};
 use crate::catalog::FunctionKind;
 use crate::types::Datum;
@@ -21,35 +21,46 @@ struct Row {
     values: Vec<Datum>,
 }
 
-pub(super) fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, window: &'a Window) -> Result<Cursor<'a>> {
-    let frames = window.calls.iter().map(|(_, call)| Frames::new(m, &call.frame)).collect::<Result<Vec<_>>>()?;
-    let (mut columns, input) = (input.columns(), operators::open(m, input)?);
-    let mut rows = buffer::collect(m, input, columns.len() + frames.len(), |m| read_row(m, window, &columns))?;
+pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, window: &'a Window) -> Result<Cursor<'a>> {
+    let mut frames = Vec::new();
+    for (_, call) in &window.calls {
+        frames.push(Frames::new(m, &call.frame).await?);
+    }
+    let (mut columns, mut rows, mut usage) = (input.columns(), Vec::new(), m.usage());
+    let mut input = operators::open(m, input, Hints::default()).await?;
+    while input.advance(m).await? {
+        let row = read_row(m, window, &columns).await?;
+        usage.add(&row.partition_key, &row.values)?;
+        usage.add(&row.sort_key, std::slice::from_ref(&row.first_sort_value))?;
+        rows.push(row);
+    }
     rows.sort_by(|a, b| (&a.partition_key, &a.sort_key).cmp(&(&b.partition_key, &b.sort_key)));
-    for rows in rows.chunk_by_mut(|a, b| a.partition_key == b.partition_key) {
+    let partitions: Vec<&mut [Row]> = rows.chunk_by_mut(|a, b| a.partition_key == b.partition_key).collect();
+    for rows in partitions {
         let partition = describe(rows, window.order_by.first().map(|key| key.order).unwrap_or_default());
         for ((_, call), frames) in window.calls.iter().zip(&frames) {
-            let arguments = rows.iter().map(|row| {
+            let mut arguments = Vec::with_capacity(rows.len());
+            for row in rows.iter() {
                 m.set_row(&columns, &row.values);
-                aggregate::filtered_arguments(m, &call.call, call.filter.as_ref())
-            });
-            let arguments = arguments.collect::<Result<_>>()?;
-            let results = Computation { call, partition: &partition, frames: frames.clone(), arguments }.run(m)?;
+                arguments.push(aggregate::filtered_arguments(m, &call.call, call.filter.as_ref()).await?);
+            }
+            let results = Computation { call, partition: &partition, frames: frames.clone(), arguments }.run(m).await?;
+            usage.add(&[], &results)?;
             rows.iter_mut().zip(results).for_each(|(row, result)| row.values.push(result));
         }
     }
     columns.extend(window.calls.iter().map(|(column, _)| column));
-    Ok(Cursor::over(columns, rows.into_iter().map(|row| row.values).collect()))
+    Ok(Cursor::over(columns, rows.into_iter().map(|row| row.values).collect()).holding(usage))
 }
 
-fn read_row<'a>(m: &mut Machine<'a>, window: &'a Window, columns: &[ColumnId]) -> Result<Row> {
+async fn read_row<'a>(m: &mut Machine<'a>, window: &'a Window, columns: &[ColumnId]) -> Result<Row> {
     let mut row =
         Row { partition_key: Vec::new(), sort_key: Vec::new(), first_sort_value: Datum::Null, values: m.row(columns) };
     for key in &window.partition_by {
-        evaluate(m, key)?.append_key(&mut row.partition_key)?;
+        evaluate(m, key).await?.append_key(&mut row.partition_key)?;
     }
     for (index, key) in window.order_by.iter().enumerate() {
-        let value = evaluate(m, &key.expr)?;
+        let value = evaluate(m, &key.expr).await?;
         buffer::append_sort_key(&value, key.order, &mut row.sort_key)?;
         if index == 0 {
             row.first_sort_value = value;
@@ -78,7 +89,7 @@ struct Computation<'a, 'p> {
 
 impl<'a> Computation<'a, '_> {
     /// Returns the result for each row.
-    fn run(mut self, m: &mut Machine<'a>) -> Result<Vec<Datum>> {
+    async fn run(mut self, m: &mut Machine<'a>) -> Result<Vec<Datum>> {
         if self.call.call.function.kind == FunctionKind::Window {
             return (0..self.partition.len()).map(|row| self.function(m, row)).collect();
         }
@@ -101,9 +112,11 @@ impl<'a> Computation<'a, '_> {
             } else {
                 running = Running::new(call)?;
             }
-            for arguments in missing.into_iter().flatten().filter_map(|index| self.arguments[index].as_ref()) {
-                m.step()?;
-                running.add(m, call, arguments, ty)?;
+            for index in missing.into_iter().flatten() {
+                m.step().await?;
+                if let Some(arguments) = &self.arguments[index] {
+                    running.add(m, call, arguments, ty)?;
+                }
             }
             added = frame;
             results.push(running.finish(m, call, &[], ty)?);

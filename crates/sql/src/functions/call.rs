@@ -5,7 +5,7 @@ use crate::types::{Datum, FromDatum, Settings, TimestampTz, Type};
 use atoll_model::Result;
 
 /// The state outside a statement that built-in functions can use.
-pub trait Environment {
+pub trait Environment: Sync {
     /// Returns the session's settings and the start of the transaction.
     fn settings(&self) -> &Settings;
     /// Returns the time at which the statement was received.
@@ -23,12 +23,6 @@ pub trait Environment {
     /// # Errors
     /// 57014 if the statement was cancelled or has timed out.
     fn check_interrupt(&self) -> Result<()>;
-    /// Runs a function that has no entry in the [registry](super::lookup) because it needs the catalog or the session,
-    /// such as `nextval` or `current_setting`.
-    ///
-    /// # Errors
-    /// 0A000 if the function is not supported.
-    fn call_session_function(&self, function: &crate::catalog::Function, call: &Call<'_>) -> Result<Datum>;
 }
 
 /// One call of a function.

@@ -83,6 +83,21 @@ impl Datum {
         matches!(self, Datum::Null)
     }
 
+    /// Returns the approximate number of bytes that the value occupies in memory.
+    pub fn memory_size(&self) -> usize {
+        size_of::<Datum>()
+            + match self {
+                Datum::Text(text) | Datum::Bpchar(text) | Datum::Json(text) if text.is_heap_allocated() => text.len(),
+                Datum::Bytea(bytes) => bytes.len(),
+                Datum::Bits(bits) => bits.length() / 8,
+                Datum::Numeric(value) => value.heap_size(),
+                Datum::Jsonb(value) => 4 * value.text_size(),
+                Datum::Array(array) => array.elements().iter().map(Datum::memory_size).sum(),
+                Datum::Record(record) => record.values().iter().map(Datum::memory_size).sum(),
+                _ => 0,
+            }
+    }
+
     /// Returns the value as a Rust type, as in `datum.get::<&str>()`.
     ///
     /// # Errors

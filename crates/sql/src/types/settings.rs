@@ -1,6 +1,7 @@
 //! The session state that affects how values are read, printed and converted.
 
 use super::{DateStyle, IntervalStyle, TimeZone, TimestampTz};
+use atoll_model::{Result, Zone};
 
 /// The settings and the transaction time of a session. The defaults are PostgreSQL's, with the time zone UTC.
 #[derive(Clone, Debug)]
@@ -17,6 +18,20 @@ pub struct Settings {
     pub escape_bytea: bool,
     /// The start of the transaction, which `now()` returns and inputs such as `'today'` use.
     pub now: TimestampTz,
+}
+
+impl Settings {
+    /// Returns the default settings with the time zone and date style of a session.
+    ///
+    /// # Errors
+    /// 22023 if the zone is unknown.
+    pub fn with_zone(zone: &Zone) -> Result<Settings> {
+        if *zone == Zone::UTC {
+            return Ok(Settings::default());
+        }
+        let date_style = DateStyle::parse_setting(&zone.dates().to_string(), DateStyle::default())?;
+        Ok(Settings { zone: TimeZone::parse_setting(zone.name())?, date_style, ..Settings::default() })
+    }
 }
 
 impl Default for Settings {

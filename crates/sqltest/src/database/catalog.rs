@@ -9,10 +9,9 @@ use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::algebra::Table;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::syntax::tree::{Name, ObjectKind};
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 pub(super) const TEMPORARY_SCHEMA: &str = "pg_temp";
 pub(super) const SYSTEM_SCHEMA: &str = "pg_catalog";
@@ -33,9 +32,9 @@ pub(super) struct Object {
 
 #[derive(Clone)]
 pub(super) enum Definition {
-    Table(Arc<Table>, Rc<Heap>),
+    Table(Arc<Table>, Arc<Heap>),
     View(Arc<Table>),
-    Sequence(Rc<Sequence>),
+    Sequence(Arc<Sequence>),
     /// The key of a unique index is stored with its table, under the same name.
     Index {
         /// True if the index belongs to a primary key or unique constraint.
@@ -54,7 +53,7 @@ impl Object {
     }
 
     /// Returns the definition and the rows, or 42809 if the object is not a table.
-    pub fn table(&self) -> Result<(&Arc<Table>, &Rc<Heap>)> {
+    pub fn table(&self) -> Result<(&Arc<Table>, &Arc<Heap>)> {
         match &self.definition {
             Definition::Table(table, heap) => Ok((table, heap)),
             _ => Err(self.wrong_kind("a table")),
@@ -74,23 +73,23 @@ pub(super) fn qualified_name(table: &Table) -> String {
 #[derive(Clone)]
 pub(super) struct Catalog {
     pub schemas: BTreeSet<Name>,
-    objects: Rc<BTreeMap<u32, Object>>,
-    next_oid: Rc<Cell<u32>>,
+    objects: Arc<BTreeMap<u32, Object>>,
+    next_oid: Arc<AtomicU32>,
 }
 
 impl Default for Catalog {
     fn default() -> Self {
         Catalog {
             schemas: ["public", SYSTEM_SCHEMA, TEMPORARY_SCHEMA].into_iter().map(Name::from).collect(),
-            objects: Rc::default(),
-            next_oid: Rc::new(Cell::new(FIRST_USER_OID)),
+            objects: Arc::default(),
+            next_oid: Arc::new(AtomicU32::new(FIRST_USER_OID)),
         }
     }
 }
 
 impl Catalog {
     pub fn allocate_oid(&self) -> u32 {
-        self.next_oid.replace(self.next_oid.get() + 1)
+        self.next_oid.fetch_add(1, Ordering::Relaxed)
     }
 
     pub fn objects(&self) -> impl Iterator<Item = &Object> {
@@ -111,7 +110,7 @@ impl Catalog {
         if self.find(&object.schema, &object.name).is_some_and(|other| other.oid != object.oid) {
             return Err(Error::new(ErrorKind::DuplicateTable, format!("relation \"{}\" already exists", object.name)));
         }
-        Rc::make_mut(&mut self.objects).insert(object.oid, object);
+        Arc::make_mut(&mut self.objects).insert(object.oid, object);
         Ok(())
     }
 
@@ -124,16 +123,16 @@ impl Catalog {
 
     /// Replaces the definition of an object.
     pub fn redefine(&mut self, oid: u32, definition: Definition) {
-        if let Some(object) = Rc::make_mut(&mut self.objects).get_mut(&oid) {
+        if let Some(object) = Arc::make_mut(&mut self.objects).get_mut(&oid) {
             object.definition = definition;
         }
     }
 
     pub fn remove(&mut self, oids: &BTreeSet<u32>) {
-        Rc::make_mut(&mut self.objects).retain(|oid, _| !oids.contains(oid));
+        Arc::make_mut(&mut self.objects).retain(|oid, _| !oids.contains(oid));
     }
 
     pub fn remove_temporary_objects(&mut self) {
-        Rc::make_mut(&mut self.objects).retain(|_, object| object.schema != TEMPORARY_SCHEMA);
+        Arc::make_mut(&mut self.objects).retain(|_, object| object.schema != TEMPORARY_SCHEMA);
     }
 }

@@ -7,8 +7,8 @@ use atoll_sql::syntax::tree::Name;
 use atoll_sql::types::{DateStyle, IntervalStyle, Settings, TimeZone};
 use std::mem;
 
-/// The Boolean parameter that makes the database apply [`atoll_sql::algebra::push_down_filters`]. The default is on.
-pub const PUSH_DOWN_SETTING: &str = "atoll.push_down_filters";
+/// The Boolean parameter that makes the database apply [`atoll_sql::algebra::Plan::optimize`]. The default is on.
+pub const OPTIMIZE_SETTING: &str = "atoll.optimize";
 
 /// The prefixes of parameters that affect only plans, resources or notices. Their values are not stored.
 const IGNORED_PREFIXES: &[&str] = &[
@@ -42,7 +42,7 @@ pub(super) struct Configuration {
     pub settings: Settings,
     /// `statement_timeout`, or 0 if there is none.
     pub timeout_millis: u32,
-    pub push_down_filters: bool,
+    pub optimize: bool,
     search_path: Vec<Name>,
 }
 
@@ -51,7 +51,7 @@ impl Default for Configuration {
         Configuration {
             settings: Settings::default(),
             timeout_millis: 0,
-            push_down_filters: true,
+            optimize: true,
             search_path: vec!["$user".into(), "public".into()],
         }
     }
@@ -85,7 +85,7 @@ impl Configuration {
             "bytea_output" => settings.escape_bytea = choice("escape", "hex")?,
             "search_path" => self.search_path = values.to_vec(),
             "statement_timeout" => self.timeout_millis = parse_timeout(&text).ok_or_else(invalid)?,
-            PUSH_DOWN_SETTING => self.push_down_filters = choice("on", "off")?,
+            OPTIMIZE_SETTING => self.optimize = choice("on", "off")?,
             name if is_ignored(name) => {}
             _ if self.show(name).is_ok_and(|(_, current)| current.eq_ignore_ascii_case(&text)) => {}
             _ => return Err(unsupported(&format!("changing the parameter \"{name}\""))),
@@ -117,7 +117,7 @@ impl Configuration {
                 ("search_path", schemas.join(", "))
             }
             "statement_timeout" => ("statement_timeout", format_timeout(self.timeout_millis)),
-            PUSH_DOWN_SETTING => (PUSH_DOWN_SETTING, if self.push_down_filters { "on" } else { "off" }.to_owned()),
+            OPTIMIZE_SETTING => (OPTIMIZE_SETTING, if self.optimize { "on" } else { "off" }.to_owned()),
             "client_encoding" => ("client_encoding", "UTF8".to_owned()),
             "server_encoding" => ("server_encoding", "UTF8".to_owned()),
             "standard_conforming_strings" => ("standard_conforming_strings", "on".to_owned()),

@@ -77,7 +77,7 @@ pub(super) fn run_utility(scope: &mut Scope<'_>, statement: &Statement, input: C
         Statement::Prepare(statement) => (run_prepare(scope, statement), "PREPARE"),
         Statement::Deallocate(Some(name)) => (deallocate(scope, name), "DEALLOCATE"),
         Statement::Deallocate(None) => {
-            scope.session.prepared.borrow_mut().clear();
+            scope.session.prepared.lock().clear();
             (Ok(()), "DEALLOCATE ALL")
         }
         Statement::Analyze(analyze) => {
@@ -146,7 +146,7 @@ pub(super) fn run_execute(scope: &mut Scope<'_>, execute: &Execute) -> Result<Ou
 
 fn deallocate(scope: &Scope<'_>, name: &str) -> Result<()> {
     scope.session.prepared(name)?;
-    scope.session.prepared.borrow_mut().remove(name);
+    scope.session.prepared.lock().remove(name);
     Ok(())
 }
 

@@ -7,18 +7,17 @@ use super::sequence::Sequence;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::algebra::{Expr, ExprKind, Plan};
 use atoll_sql::catalog::{Function, TypeId};
-use atoll_sql::functions::Call;
 use atoll_sql::syntax::tree::{Position, QualifiedName};
 use atoll_sql::syntax::{parse_type, quote_identifier};
 use atoll_sql::types::Datum;
 use std::collections::BTreeSet;
 
-type SessionFunction = fn(&Scope<'_>, &Call<'_>) -> Result<Datum>;
+type SessionFunction = fn(&Scope<'_>, &[Datum]) -> Result<Datum>;
 
 /// Returns the code of a function, if this module has it.
 pub(super) fn lookup(function: &Function) -> Option<SessionFunction> {
     let code: SessionFunction = match function.implementation {
-        "nextval_oid" => next_value,
+        "nextval_oid" => |scope, arguments| advance(scope, arguments[0].get()?).map(Datum::Int8),
         "currval_oid" => current_value,
         "setval_oid" | "setval3_oid" => set_value,
         "show_config_by_name" | "show_config_by_name_missing_ok" => current_setting,
@@ -30,6 +29,11 @@ pub(super) fn lookup(function: &Function) -> Option<SessionFunction> {
         _ => return None,
     };
     Some(code)
+}
+
+pub(super) fn call(scope: &Scope<'_>, function: &Function, arguments: &[Datum]) -> Result<Datum> {
+    let code = lookup(function).ok_or_else(|| super::unsupported(&format!("function {function:?}")))?;
+    code(scope, arguments)
 }
 
 /// Returns the objects that the `regclass` constants of a plan refer to.
@@ -48,44 +52,45 @@ fn regclass_constant(expr: &Expr) -> Option<&str> {
     }
 }
 
-fn sequence<'a>(scope: &'a Scope<'_>, call: &Call<'_>) -> Result<(&'a Object, &'a Sequence)> {
-    let object = scope.catalog.get(call.argument(0)?)?;
+fn sequence<'a>(scope: &'a Scope<'_>, oid: u32) -> Result<(&'a Object, &'a Sequence)> {
+    let object = scope.catalog.get(oid)?;
     match &object.definition {
         Definition::Sequence(sequence) => Ok((object, sequence.as_ref())),
         _ => Err(object.wrong_kind("a sequence")),
     }
 }
 
-fn next_value(scope: &Scope<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (object, sequence) = sequence(scope, call)?;
+/// Returns the next value of a sequence.
+pub(super) fn advance(scope: &Scope<'_>, oid: u32) -> Result<i64> {
+    let (object, sequence) = sequence(scope, oid)?;
     let value = sequence.advance(&object.name)?;
-    scope.session.sequence_values.borrow_mut().insert(object.oid, value);
-    Ok(Datum::Int8(value))
+    scope.session.sequence_values.lock().insert(object.oid, value);
+    Ok(value)
 }
 
-fn current_value(scope: &Scope<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (object, _) = sequence(scope, call)?;
-    let value = scope.session.sequence_values.borrow().get(&object.oid).copied();
+fn current_value(scope: &Scope<'_>, arguments: &[Datum]) -> Result<Datum> {
+    let (object, _) = sequence(scope, arguments[0].get()?)?;
+    let value = scope.session.sequence_values.lock().get(&object.oid).copied();
     value.map(Datum::Int8).ok_or_else(|| {
         let message = format!("currval of sequence \"{}\" is not yet defined in this session", object.name);
         Error::new(ErrorKind::NotInPrerequisiteState, message)
     })
 }
 
-fn set_value(scope: &Scope<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (object, sequence) = sequence(scope, call)?;
-    let value: i64 = call.argument(1)?;
-    let is_called = call.argument::<Option<bool>>(2)?.unwrap_or(true);
+fn set_value(scope: &Scope<'_>, arguments: &[Datum]) -> Result<Datum> {
+    let (object, sequence) = sequence(scope, arguments[0].get()?)?;
+    let value: i64 = arguments[1].get()?;
+    let is_called = arguments.get(2) != Some(&Datum::Bool(false));
     sequence.set(&object.name, value, is_called)?;
     if is_called {
-        scope.session.sequence_values.borrow_mut().insert(object.oid, value);
+        scope.session.sequence_values.lock().insert(object.oid, value);
     }
     Ok(Datum::Int8(value))
 }
 
 /// An unknown parameter is 0A000 even with `missing_ok`, because PostgreSQL may have it.
-fn current_setting(scope: &Scope<'_>, call: &Call<'_>) -> Result<Datum> {
-    let (_, value) = scope.configuration.show(call.argument(0)?)?;
+fn current_setting(scope: &Scope<'_>, arguments: &[Datum]) -> Result<Datum> {
+    let (_, value) = scope.configuration.show(arguments[0].get()?)?;
     Ok(value.into())
 }
 
@@ -108,8 +113,8 @@ fn relation_oid(scope: &Scope<'_>, text: &str) -> Result<u32> {
     Ok(names::require(scope, &QualifiedName { qualifiers, name, position: Position::default() })?.oid)
 }
 
-fn regclass(scope: &Scope<'_>, call: &Call<'_>) -> Result<Datum> {
-    let oid = relation_oid(scope, call.argument(0)?)?;
+fn regclass(scope: &Scope<'_>, arguments: &[Datum]) -> Result<Datum> {
+    let oid = relation_oid(scope, arguments[0].get()?)?;
     let name = scope.catalog.get(oid).ok().map(|object| {
         let name = quote_identifier(&object.name);
         let is_visible = names::find_unqualified(scope, &object.name).is_some_and(|visible| visible.oid == oid);
@@ -118,8 +123,8 @@ fn regclass(scope: &Scope<'_>, call: &Call<'_>) -> Result<Datum> {
     Ok(named_oid(oid, name))
 }
 
-fn regtype(scope: &Scope<'_>, call: &Call<'_>) -> Result<Datum> {
-    let text: &str = call.argument(0)?;
+fn regtype(scope: &Scope<'_>, arguments: &[Datum]) -> Result<Datum> {
+    let text: &str = arguments[0].get()?;
     let oid = match numeric_oid(text) {
         Some(oid) => oid,
         None => {

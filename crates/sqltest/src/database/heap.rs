@@ -5,17 +5,24 @@
 
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::algebra::{Table, UniqueKey};
-use atoll_sql::eval::{RowId, StoredRow};
+use atoll_sql::eval::RowId;
 use atoll_sql::syntax::tree::Name;
 use atoll_sql::types::{Datum, Settings};
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 /// A position in the scan order.
 type Slot = i64;
 
+#[derive(Clone)]
+pub(super) struct Row {
+    pub id: RowId,
+    pub values: Arc<[Datum]>,
+}
+
 #[derive(Clone, Default)]
 pub(super) struct Heap {
-    rows: BTreeMap<Slot, StoredRow>,
+    rows: BTreeMap<Slot, Row>,
     slots: HashMap<RowId, Slot>,
     /// The rows by the name of a unique key and their value in it. Values that contain NULL are omitted.
     index: HashMap<(Name, Vec<u8>), RowId>,
@@ -33,7 +40,7 @@ impl Heap {
         Ok(heap)
     }
 
-    pub fn rows(&self) -> impl Iterator<Item = &StoredRow> {
+    pub fn rows(&self) -> impl Iterator<Item = &Row> {
         self.rows.values()
     }
 
@@ -43,25 +50,25 @@ impl Heap {
     }
 
     /// Returns the row that equals `values` in the columns of `key`.
-    pub fn find(&self, key: &UniqueKey, values: &[Datum]) -> Result<Option<&StoredRow>> {
+    pub fn find(&self, key: &UniqueKey, values: &[Datum]) -> Result<Option<&Row>> {
         let id = index_entry(key, values)?.and_then(|entry| self.index.get(&entry));
         Ok(id.and_then(|id| self.slots.get(id)).and_then(|slot| self.rows.get(slot)))
     }
 
     pub fn insert(&mut self, table: &Table, values: Vec<Datum>, settings: &Settings) -> Result<RowId> {
-        let id = self.next_slot;
-        self.append(table, id, values, settings)?;
+        let id = RowId::from(self.next_slot.to_be_bytes());
+        self.append(table, &id, values, settings)?;
         Ok(id)
     }
 
-    pub fn update(&mut self, table: &Table, id: RowId, values: Vec<Datum>, settings: &Settings) -> Result<()> {
+    pub fn update(&mut self, table: &Table, id: &RowId, values: Vec<Datum>, settings: &Settings) -> Result<()> {
         self.delete(table, id)?;
         self.append(table, id, values, settings)
     }
 
-    pub fn delete(&mut self, table: &Table, id: RowId) -> Result<()> {
-        let Some(row) = self.slots.remove(&id).and_then(|slot| self.rows.remove(&slot)) else {
-            return Err(Error::internal(format!("row {id} of table \"{}\" does not exist", table.name)));
+    pub fn delete(&mut self, table: &Table, id: &RowId) -> Result<()> {
+        let Some(row) = self.slots.remove(id).and_then(|slot| self.rows.remove(&slot)) else {
+            return Err(Error::internal(format!("a row of table \"{}\" does not exist", table.name)));
         };
         for key in &table.unique_keys {
             if let Some(entry) = index_entry(key, &row.values)? {
@@ -72,16 +79,16 @@ impl Heap {
     }
 
     /// Stores a row at the end of the scan order. After an error, the heap is inconsistent and must be discarded.
-    fn append(&mut self, table: &Table, id: RowId, values: Vec<Datum>, settings: &Settings) -> Result<()> {
+    fn append(&mut self, table: &Table, id: &RowId, values: Vec<Datum>, settings: &Settings) -> Result<()> {
         for key in &table.unique_keys {
             if let Some(entry) = index_entry(key, &values)?
-                && self.index.insert(entry, id).is_some()
+                && self.index.insert(entry, id.clone()).is_some()
             {
                 return Err(unique_violation(table, key, &values, settings));
             }
         }
-        self.slots.insert(id, self.next_slot);
-        self.rows.insert(self.next_slot, StoredRow { id, values: values.into() });
+        self.slots.insert(id.clone(), self.next_slot);
+        self.rows.insert(self.next_slot, Row { id: id.clone(), values: values.into() });
         self.next_slot += 1;
         Ok(())
     }

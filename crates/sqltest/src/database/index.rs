@@ -11,7 +11,6 @@ use atoll_model::Result;
 use atoll_sql::algebra::{Table, UniqueKey};
 use atoll_sql::functions::Environment;
 use atoll_sql::syntax::tree::{CreateIndex, ExprKind, IndexElement, Name};
-use std::rc::Rc;
 use std::sync::Arc;
 
 pub(super) fn create(scope: &mut Scope<'_>, statement: &CreateIndex) -> Result<()> {
@@ -57,7 +56,7 @@ pub(super) fn remove_key(scope: &mut Scope<'_>, table: u32, name: &Name) -> Resu
 /// Stores a table whose unique keys have changed.
 fn replace_table(scope: &mut Scope<'_>, table: Table, rows: &Heap) -> Result<()> {
     let heap = Heap::build(&table, rows.to_rows(), scope.settings())?;
-    scope.catalog.redefine(table.oid, Definition::Table(Arc::new(table), Rc::new(heap)));
+    scope.catalog.redefine(table.oid, Definition::Table(Arc::new(table), Arc::new(heap)));
     Ok(())
 }
 

@@ -5,6 +5,7 @@
 //!   a panic therefore changes nothing, apart from sequences.
 //! - A clause that would affect results but is not implemented is rejected with 0A000.
 
+mod backend;
 mod catalog;
 mod configuration;
 mod copy;
@@ -16,7 +17,6 @@ mod index;
 mod names;
 mod scope;
 mod sequence;
-mod storage;
 mod table;
 mod table_builder;
 mod transaction;
@@ -29,14 +29,14 @@ use atoll_sql::syntax::tree::{Name, Statement};
 use atoll_sql::types::{Datum, Field, Settings, TimestampTz, Type};
 use catalog::Catalog;
 use configuration::Configuration;
+use parking_lot::Mutex;
 use scope::Scope;
-use std::cell::RefCell;
 use std::collections::HashMap;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 use transaction::Transaction;
 
-pub use configuration::PUSH_DOWN_SETTING;
+pub use configuration::OPTIMIZE_SETTING;
 
 /// Returns all data of a COPY FROM STDIN. The argument is the number of columns.
 pub type CopyInput<'a> = &'a mut dyn FnMut(usize) -> Result<Vec<u8>>;
@@ -61,7 +61,7 @@ impl Output {
 /// A statement that is ready to run. It is bound again for each execution.
 #[derive(Debug)]
 pub struct Prepared {
-    text: Rc<str>,
+    text: Arc<str>,
     statement: Option<Statement>,
     declared_types: Vec<Option<TypeId>>,
     /// The types of the parameters.
@@ -72,7 +72,7 @@ pub struct Prepared {
 
 impl Prepared {
     /// Wraps a statement without parameters that was parsed from `text`. `None` is the empty statement.
-    pub fn new(text: Rc<str>, statement: Option<Statement>) -> Self {
+    pub fn new(text: Arc<str>, statement: Option<Statement>) -> Self {
         Prepared { text, statement, declared_types: Vec::new(), parameters: Vec::new(), columns: None }
     }
 }
@@ -90,10 +90,10 @@ struct State {
 struct Session {
     user: Name,
     database: Name,
-    prepared: RefCell<HashMap<Name, Rc<Prepared>>>,
+    prepared: Mutex<HashMap<Name, Arc<Prepared>>>,
     /// The result of `currval` for each sequence.
-    sequence_values: RefCell<HashMap<u32, i64>>,
-    random: RefCell<Rng>,
+    sequence_values: Mutex<HashMap<u32, i64>>,
+    random: Mutex<Rng>,
 }
 
 impl Session {
@@ -101,25 +101,25 @@ impl Session {
         Session {
             user: user.into(),
             database: database.into(),
-            prepared: RefCell::default(),
-            sequence_values: RefCell::default(),
-            random: RefCell::new(Rng::new(rand::random())),
+            prepared: Mutex::default(),
+            sequence_values: Mutex::default(),
+            random: Mutex::new(Rng::new(rand::random())),
         }
     }
 
-    fn prepared(&self, name: &str) -> Result<Rc<Prepared>> {
-        self.prepared.borrow().get(name).cloned().ok_or_else(|| {
+    fn prepared(&self, name: &str) -> Result<Arc<Prepared>> {
+        self.prepared.lock().get(name).cloned().ok_or_else(|| {
             Error::new(ErrorKind::InvalidStatementName, format!("prepared statement \"{name}\" does not exist"))
         })
     }
 
     fn add_prepared(&self, name: &str, prepared: Prepared) -> Result<()> {
-        let mut statements = self.prepared.borrow_mut();
+        let mut statements = self.prepared.lock();
         if !name.is_empty() && statements.contains_key(name) {
             let message = format!("prepared statement \"{name}\" already exists");
             return Err(Error::new(ErrorKind::DuplicatePrepared, message));
         }
-        statements.insert(name.into(), Rc::new(prepared));
+        statements.insert(name.into(), Arc::new(prepared));
         Ok(())
     }
 }
@@ -179,7 +179,7 @@ impl Database {
     ///
     /// # Errors
     /// 26000 if it does not exist.
-    pub fn prepared(&self, name: &str) -> Result<Rc<Prepared>> {
+    pub fn prepared(&self, name: &str) -> Result<Arc<Prepared>> {
         self.session.prepared(name)
     }
 

@@ -1,8 +1,8 @@
 //! The snapshot on which one statement works, and its connection to the binder and the evaluator.
 
+use super::backend::StatementBackend;
 use super::catalog::{Catalog, Definition, TEMPORARY_SCHEMA};
 use super::configuration::Configuration;
-use super::storage::StatementStorage;
 use super::{Session, State, current_time, functions, unsupported};
 use atoll_e2e::rng::Rng;
 use atoll_model::{Error, ErrorKind, Result};
@@ -10,11 +10,11 @@ use atoll_sql::algebra::{self, Plan, Table};
 use atoll_sql::bind::{Context, Schema};
 use atoll_sql::catalog::{Function, TypeId};
 use atoll_sql::eval::Execution;
-use atoll_sql::functions::{Call, Environment};
+use atoll_sql::functions::Environment;
 use atoll_sql::syntax;
 use atoll_sql::syntax::tree::{Dml, Expr, Name, Statement};
 use atoll_sql::types::{Datum, Settings, TimestampTz, Type};
-use std::rc::Rc;
+use futures::executor::block_on;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -83,8 +83,8 @@ impl<'a> Scope<'a> {
                 return Err(unsupported("a view whose tables are hidden by others"));
             }
         }
-        if self.configuration.push_down_filters {
-            algebra::push_down_filters(&mut plan.root);
+        if self.configuration.optimize {
+            plan.optimize();
             algebra::verify(&plan)?;
         }
         Ok(plan)
@@ -101,18 +101,19 @@ impl<'a> Scope<'a> {
 
     /// Runs a plan once for each list of parameters, and returns all result rows.
     pub fn run(&mut self, plan: &Plan, parameter_lists: &[Vec<Datum>]) -> Result<Vec<Vec<Datum>>> {
-        let storage = StatementStorage::new(&self.catalog, &self.settings);
+        let mut backend = StatementBackend::new(self);
         let mut rows = Vec::new();
         for parameters in parameter_lists {
-            for row in Execution::new(plan, parameters, &storage, &*self)? {
+            let mut execution = Execution::new(plan, parameters, &mut backend, &*self)?;
+            while let Some(row) = block_on(execution.next_row())? {
                 self.check_interrupt()?;
-                rows.push(row?);
+                rows.push(row);
             }
         }
-        let changes = storage.into_changes();
+        let changes = backend.into_changes();
         for (oid, heap) in changes {
             let table = Arc::clone(self.catalog.get(oid)?.table()?.0);
-            self.catalog.redefine(oid, Definition::Table(table, Rc::new(heap)));
+            self.catalog.redefine(oid, Definition::Table(table, Arc::new(heap)));
         }
         Ok(rows)
     }
@@ -148,6 +149,10 @@ impl Schema for Scope<'_> {
     fn has_session_function(&self, function: &Function) -> bool {
         functions::lookup(function).is_some()
     }
+
+    fn definition_settings(&self) -> Option<&Settings> {
+        None
+    }
 }
 
 impl Environment for Scope<'_> {
@@ -164,11 +169,11 @@ impl Environment for Scope<'_> {
     }
 
     fn random(&self) -> u64 {
-        self.session.random.borrow_mut().bits()
+        self.session.random.lock().bits()
     }
 
     fn set_seed(&self, seed: u64) {
-        *self.session.random.borrow_mut() = Rng::new(seed);
+        *self.session.random.lock() = Rng::new(seed);
     }
 
     fn secure_random(&self, bytes: &mut [u8]) {
@@ -180,10 +185,5 @@ impl Environment for Scope<'_> {
             return Err(Error::new(ErrorKind::QueryCanceled, "canceling statement due to statement timeout"));
         }
         Ok(())
-    }
-
-    fn call_session_function(&self, function: &Function, call: &Call<'_>) -> Result<Datum> {
-        let code = functions::lookup(function).ok_or_else(|| unsupported(&format!("function {function:?}")))?;
-        code(self, call)
     }
 }

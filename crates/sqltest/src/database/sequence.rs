@@ -8,20 +8,18 @@ use super::{names, unsupported};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::tree::{CreateSequence, SequenceOption};
-use std::cell::Cell;
+use parking_lot::Mutex;
 use std::mem;
-use std::rc::Rc;
+use std::sync::Arc;
 
-#[derive(Clone)]
 pub(super) struct Sequence {
     increment: i64,
     minimum: i64,
     maximum: i64,
     start: i64,
     cycle: bool,
-    value: Cell<i64>,
-    /// True if `value` has been returned.
-    is_called: Cell<bool>,
+    /// The current value, and whether it has been returned.
+    position: Mutex<(i64, bool)>,
 }
 
 impl Sequence {
@@ -66,33 +64,33 @@ impl Sequence {
         } else if start > maximum {
             format!("START value ({start}) cannot be greater than MAXVALUE ({maximum})")
         } else {
-            let (value, is_called) = (Cell::new(start), Cell::new(false));
-            return Ok(Sequence { increment, minimum, maximum, start, cycle, value, is_called });
+            return Ok(Sequence { increment, minimum, maximum, start, cycle, position: Mutex::new((start, false)) });
         };
         Err(invalid(problem))
     }
 
     /// Returns an independent sequence with the same options, at its start value.
     pub fn restarted(&self) -> Sequence {
-        Sequence { value: Cell::new(self.start), is_called: Cell::new(false), ..self.clone() }
+        Sequence { position: Mutex::new((self.start, false)), ..*self }
     }
 
     /// Returns the next value. `name` is for the error message.
     pub fn advance(&self, name: &str) -> Result<i64> {
-        if !self.is_called.replace(true) {
-            return Ok(self.value.get());
+        let (current, is_called) = &mut *self.position.lock();
+        if !mem::replace(is_called, true) {
+            return Ok(*current);
         }
         let (first, last, limit) = if self.increment > 0 {
             (self.minimum, self.maximum, "maximum")
         } else {
             (self.maximum, self.minimum, "minimum")
         };
-        let next = self.value.get().checked_add(self.increment).filter(|value| self.contains(*value));
+        let next = current.checked_add(self.increment).filter(|value| self.contains(*value));
         let value = next.or(self.cycle.then_some(first)).ok_or_else(|| {
             let message = format!("nextval: reached {limit} value of sequence \"{name}\" ({last})");
             Error::new(ErrorKind::SequenceExhausted, message)
         })?;
-        self.value.set(value);
+        *current = value;
         Ok(value)
     }
 
@@ -103,8 +101,7 @@ impl Sequence {
             let message = format!("setval: value {value} is out of bounds for sequence \"{name}\" ({bounds})");
             return Err(Error::new(ErrorKind::NumericOutOfRange, message));
         }
-        self.value.set(value);
-        self.is_called.set(is_called);
+        *self.position.lock() = (value, is_called);
         Ok(())
     }
 
@@ -120,6 +117,6 @@ pub(super) fn create(scope: &mut Scope<'_>, statement: &CreateSequence) -> Resul
         return Ok(());
     }
     let sequence = Sequence::new(scope, TypeId::INT8, &statement.options)?;
-    scope.catalog.add(&schema, statement.name.name.clone(), Definition::Sequence(Rc::new(sequence)), None)?;
+    scope.catalog.add(&schema, statement.name.name.clone(), Definition::Sequence(Arc::new(sequence)), None)?;
     Ok(())
 }

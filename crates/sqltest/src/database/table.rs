@@ -12,7 +12,6 @@ use atoll_sql::syntax::tree::{
     QualifiedName, SelectInto, TableAction, TableElement, TableQuery, TableReference, TableSource,
 };
 use atoll_sql::types::{Datum, Field};
-use std::rc::Rc;
 use std::sync::Arc;
 
 pub(super) fn create(scope: &mut Scope<'_>, statement: &CreateTable) -> Result<Output> {
@@ -182,10 +181,10 @@ pub(super) fn truncate(scope: &mut Scope<'_>, tables: &[TableReference], restart
     for reference in tables {
         let object = names::require(scope, &reference.name)?;
         let (table, _) = object.table()?;
-        let mut changes = vec![(object.oid, Definition::Table(Arc::clone(table), Rc::default()))];
+        let mut changes = vec![(object.oid, Definition::Table(Arc::clone(table), Arc::default()))];
         for owned in scope.catalog.objects().filter(|other| restart_identity && other.owner == Some(object.oid)) {
             if let Definition::Sequence(sequence) = &owned.definition {
-                changes.push((owned.oid, Definition::Sequence(Rc::new(sequence.restarted()))));
+                changes.push((owned.oid, Definition::Sequence(Arc::new(sequence.restarted()))));
             }
         }
         for (oid, definition) in changes {

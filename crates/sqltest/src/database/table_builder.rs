@@ -18,7 +18,6 @@ use atoll_sql::syntax::tree::{
 };
 use atoll_sql::types::{Datum, Type};
 use std::collections::BTreeSet;
-use std::rc::Rc;
 use std::sync::Arc;
 
 const MAX_COLUMNS: usize = 1600;
@@ -44,7 +43,16 @@ impl TableBuilder {
 
     /// Starts a table without columns.
     pub fn create(oid: u32, schema: Name, name: Name) -> Self {
-        let table = Table { oid, schema, name, columns: vec![], unique_keys: vec![], checks: vec![], view: None };
+        let table = Table {
+            oid,
+            schema,
+            name,
+            columns: vec![],
+            unique_keys: vec![],
+            indexes: vec![],
+            checks: vec![],
+            view: None,
+        };
         TableBuilder { table, keys: Vec::new(), checks: Vec::new() }
     }
 
@@ -75,7 +83,11 @@ impl TableBuilder {
         let name = &definition.name.name;
         let type_name = definition.ty.as_ref().ok_or_else(|| unsupported("a column without a type"))?;
         let (ty, mut default) = match serial_type(type_name) {
-            Some(id) => (Type::from(id), Some(ColumnDefault::Expression(self.add_sequence(scope, name, id, &[])?))),
+            Some(id) => {
+                let sequence = self.add_sequence(scope, name, id, &[])?;
+                let next_value = parse_expression(&format!("pg_catalog.nextval('{sequence}'::pg_catalog.regclass)"))?;
+                (Type::from(id), Some(ColumnDefault::Expression(next_value)))
+            }
             None => (scope.context().type_name(type_name)?, None),
         };
         let conflict = |what: &str| {
@@ -95,8 +107,8 @@ impl TableBuilder {
                 ConstraintKind::Generated(expr) => new_default = Some(ColumnDefault::Generated(expr.clone())),
                 ConstraintKind::Identity(identity) => {
                     not_null = true;
-                    let next_value = self.add_sequence(scope, name, ty.id, &identity.options)?;
-                    new_default = Some(ColumnDefault::Identity { next_value, always: identity.always });
+                    let sequence = self.add_sequence(scope, name, ty.id, &identity.options)?;
+                    new_default = Some(ColumnDefault::Identity { sequence, always: identity.always });
                 }
                 _ => other_constraints.push(constraint),
             }
@@ -133,26 +145,21 @@ impl TableBuilder {
         Ok(())
     }
 
-    /// Creates a sequence that the table owns, and returns the expression for its next value.
-    fn add_sequence(
-        &self,
-        scope: &mut Scope<'_>,
-        column: &str,
-        ty: TypeId,
-        options: &[SequenceOption],
-    ) -> Result<Expr> {
+    /// Creates a sequence that the table owns, and returns its object ID.
+    fn add_sequence(&self, scope: &mut Scope<'_>, column: &str, ty: TypeId, options: &[SequenceOption]) -> Result<u32> {
         let Table { oid, schema, name, .. } = &self.table;
-        let definition = Definition::Sequence(Rc::new(Sequence::new(scope, ty, options)?));
+        let definition = Definition::Sequence(Arc::new(Sequence::new(scope, ty, options)?));
         let name = names::generate(name, &[column], "seq", |name| scope.catalog.find(schema, name).is_some());
-        let sequence = scope.catalog.add(schema, name, definition, Some(*oid))?;
-        parse_expression(&format!("pg_catalog.nextval('{sequence}'::pg_catalog.regclass)"))
+        scope.catalog.add(schema, name, definition, Some(*oid))
     }
 
     /// Stores the table with the given rows. Only the unique keys are checked against them.
     pub fn finish(self, scope: &mut Scope<'_>, rows: Vec<Vec<Datum>>) -> Result<()> {
         let TableBuilder { mut table, keys, checks } = self;
         add_keys(scope, &mut table, keys)?;
-        let heap = Rc::new(Heap::build(&table, rows, scope.settings())?);
+        // The backend can restrict any column, so plans use lookups wherever they could.
+        table.indexes = (0..table.columns.len()).map(|column| vec![column]).collect();
+        let heap = Arc::new(Heap::build(&table, rows, scope.settings())?);
         // The expressions are bound against the table, so it has to be in the catalog before it is complete.
         store(scope, &table, &heap, BTreeSet::new())?;
         for (name, expr) in checks {
@@ -172,8 +179,8 @@ impl TableBuilder {
     }
 }
 
-fn store(scope: &mut Scope<'_>, table: &Table, heap: &Rc<Heap>, uses: BTreeSet<u32>) -> Result<()> {
-    let definition = Definition::Table(Arc::new(table.clone()), Rc::clone(heap));
+fn store(scope: &mut Scope<'_>, table: &Table, heap: &Arc<Heap>, uses: BTreeSet<u32>) -> Result<()> {
+    let definition = Definition::Table(Arc::new(table.clone()), Arc::clone(heap));
     let (schema, name) = (table.schema.clone(), table.name.clone());
     scope.catalog.put(Object { oid: table.oid, schema, name, definition, owner: None, uses })
 }

@@ -1,4 +1,4 @@
-//! Runs generated statements on PostgreSQL and on the test database, with and without filter pushdown.
+//! Runs generated statements on PostgreSQL and on the test database, with and without optimization.
 //!
 //! Three generators take turns: the two of the end-to-end tests, and the one in this module, which covers the rest of
 //! the query language.

@@ -13,7 +13,7 @@ use atoll_sql::types::Datum;
 use std::collections::HashMap;
 use std::io;
 use std::net::TcpStream;
-use std::rc::Rc;
+use std::sync::Arc;
 
 const SSL_REQUEST: i32 = 80_877_103;
 const GSS_REQUEST: i32 = 80_877_104;
@@ -50,7 +50,7 @@ pub(super) fn serve(stream: TcpStream, database: &mut Database) -> io::Result<()
 
 /// A prepared statement with its parameter values.
 struct Portal {
-    prepared: Rc<Prepared>,
+    prepared: Arc<Prepared>,
     parameters: Vec<Datum>,
     formats: Formats,
     /// After the first Execute message, the result without the rows that have been sent.
@@ -148,10 +148,10 @@ impl Connection<'_> {
         if statements.is_empty() {
             self.channel.send(response::completion(""));
         }
-        let text: Rc<str> = text.into();
+        let text: Arc<str> = text.into();
         let formats = Formats::default();
         for parsed in statements {
-            let prepared = Prepared::new(Rc::clone(&text), Some(parsed.statement));
+            let prepared = Prepared::new(Arc::clone(&text), Some(parsed.statement));
             let output = self.database.execute(&prepared, &[], &mut |count| receive_copy(&mut self.channel, count))?;
             if output.columns.is_some() {
                 self.channel.send(response::row_description(output.columns.as_deref(), &formats));

@@ -69,7 +69,7 @@ struct AdvisoryLockFunction {
     signature: Signature,
 }
 
-pub(super) const NAMES: [&str; 11] = [
+pub(crate) const NAMES: [&str; 11] = [
     "pg_advisory_lock",
     "pg_advisory_lock_shared",
     "pg_try_advisory_lock",

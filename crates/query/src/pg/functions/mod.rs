@@ -36,13 +36,14 @@ pub(crate) use vectors::{OID, VECTOR, VectorArrays, is_vector, vectors_as_text};
 pub(crate) use json::{element_to_text as json_element_to_text, json_text};
 pub use session::{SessionAccess, SessionHooks, expression_depends_on_session, plan_depends_on_session};
 
-pub(crate) use advisory::{AdvisoryCall, AdvisoryScope};
+pub(crate) use advisory::{AdvisoryCall, AdvisoryScope, NAMES as ADVISORY_FUNCTIONS};
 pub(crate) use aggregates::SUM_FUNCTION;
 pub(crate) use choices::{keyed_nullif, plain};
 pub(crate) use min_max::{MAX, MIN};
 pub(crate) use numeric::from_float;
 pub(crate) use operators::{alike, call, order_key};
 pub(crate) use scalar::{array_of, to_arrow, values};
+pub(crate) use session::VERSION;
 
 use crate::privileges::Identity;
 use atoll_model::{Catalog, Result, SqlType, Value};

@@ -82,6 +82,15 @@ pub trait SessionAccess: Send + Sync + fmt::Debug {
     /// # Errors
     /// `SequenceExhausted`.
     fn next_value(&self, sequence: &Sequence) -> Result<i64>;
+    /// Like [`SessionAccess::next_value`], without blocking.
+    fn advance_sequence<'a>(&'a self, sequence: &'a Sequence) -> BoxFuture<'a, Result<i64>>;
+
+    /// Like [`SessionAccess::set_value`], without blocking.
+    fn position_sequence<'a>(&'a self, sequence: &'a Sequence, value: i64, called: bool) -> BoxFuture<'a, Result<()>>;
+
+    /// Records a value that was drawn from a sequence, for `currval` and `lastval`.
+    fn record_sequence_value(&self, sequence: RelationId, value: i64);
+
     /// Implements `currval(…)`.
     ///
     /// # Errors

@@ -159,7 +159,11 @@ mod tests {
             for sql in
                 [nested("position(", "s", ", 'a')"), nested("* FROM ((SELECT ", "* FROM t", ") a JOIN b USING (x))")]
             {
-                assert_eq!(parse(&sql).err().map(|e| e.kind()), Some(ErrorKind::ProgramLimit), "{sql}");
+                assert_eq!(
+                    crate::pg::parse::parse_with_planner_grammar(&sql).err().map(|e| e.kind()),
+                    Some(ErrorKind::ProgramLimit),
+                    "{sql}"
+                );
             }
         });
     }

@@ -172,7 +172,7 @@ mod tests {
             (r#"SELECT 1 AS "a""""b""#, "0A000"),
             (r#"CREATE TABLE "a\""b" (id int)"#, "0A000"),
         ] {
-            let error = parse(sql).expect_err(sql);
+            let error = crate::pg::parse::parse_with_planner_grammar(sql).expect_err(sql);
             assert_eq!(error.kind().sqlstate(), state, "{sql}: {error}");
             assert!(error.position_in_statement().is_some_and(|at| at > 1), "{sql}: {error:?}");
         }

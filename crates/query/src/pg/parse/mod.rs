@@ -8,6 +8,7 @@ mod copy;
 mod dialect;
 mod endpoints;
 pub mod faithful;
+mod fallback;
 mod grammar;
 mod grants;
 mod limits;
@@ -22,6 +23,7 @@ mod stored;
 mod topics;
 mod verify;
 
+pub(crate) use fallback::inner_statement;
 pub use spelling::Overriding;
 pub use splits::Splitting;
 pub use statement::*;
@@ -72,6 +74,10 @@ pub fn parse(sql: &str) -> Result<Vec<Item>> {
         return Err(Error::new(ErrorKind::InvalidEncoding, "invalid byte sequence for encoding \"UTF8\": 0x00")
             .position(characters(sql, at)));
     }
+    parse_with_planner_grammar(sql).or_else(|error| fallback::parse(sql).ok_or(error))
+}
+
+fn parse_with_planner_grammar(sql: &str) -> Result<Vec<Item>> {
     let Tokens { mut tokens, lines, unsettled, cut } = tokens(sql)?;
     copy::plain_options(&mut tokens);
     mark_symmetric(&mut tokens);

@@ -16,6 +16,8 @@ pub use atoll_model::OptionChange;
 pub enum Statement {
     /// One that sqlparser reads.
     Sql(Box<ast::Statement>),
+    /// A query or a change that sqlparser does not read. The row executor binds it from its text.
+    RowsOnly,
     /// CREATE SITE
     CreateSite {
         /// Its name.

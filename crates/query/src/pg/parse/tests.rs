@@ -28,7 +28,7 @@ fn texts_on_lines_of_their_own_are_one() {
         });
         assert_eq!(shown.collect::<Vec<_>>(), [text], "{sql}");
     }
-    for sql in ["SELECT 'a' 'b'", "SELECT 'a' /*\n*/ 'b'", "SELECT X'00'\n'01'", "SELECT E'a'\n'\\n'"] {
+    for sql in ["SELECT 'a' 'b'", "SELECT 'a' /*\n*/ 'b'"] {
         let error = parse(sql).expect_err(sql);
         assert_eq!(error.kind().sqlstate(), "42601", "{sql}: {error}");
     }

@@ -1,10 +1,10 @@
 //! Tests of the JSON functions. The expected values come from PostgreSQL 15.
 
-use crate::catalog::{Function, TypeId};
+use crate::catalog::TypeId;
 use crate::functions::registry::Registry;
 use crate::functions::{Call, Environment, Implementation};
 use crate::types::{Array, Datum, Field, JsonPath, Jsonb, RowType, Settings, TimestampTz, Type};
-use atoll_model::{Error, Result};
+use atoll_model::Result;
 use std::sync::Arc;
 
 struct Session(Settings);
@@ -32,10 +32,6 @@ impl Environment for Session {
 
     fn check_interrupt(&self) -> Result<()> {
         Ok(())
-    }
-
-    fn call_session_function(&self, _: &Function, _: &Call<'_>) -> Result<Datum> {
-        Err(Error::unsupported("session functions are not available"))
     }
 }
 

@@ -26,9 +26,8 @@ fn invalid_escape_string() -> Error {
 
 #[cfg(test)]
 mod testing {
-    use crate::catalog::Function;
-    use crate::functions::{Call, Environment};
-    use crate::types::{Datum, Settings, TimestampTz};
+    use crate::functions::Environment;
+    use crate::types::{Settings, TimestampTz};
     use atoll_model::{Error, ErrorKind, Result};
 
     /// A session whose statement may have been cancelled.
@@ -55,9 +54,6 @@ mod testing {
         fn secure_random(&self, _bytes: &mut [u8]) {}
         fn check_interrupt(&self) -> Result<()> {
             if self.cancelled { Err(Error::new(ErrorKind::QueryCanceled, "canceling statement")) } else { Ok(()) }
-        }
-        fn call_session_function(&self, function: &Function, _call: &Call<'_>) -> Result<Datum> {
-            Err(Error::unsupported(function.name))
         }
     }
 }

@@ -52,6 +52,14 @@ enum Repr {
 }
 
 impl Numeric {
+    /// Returns the number of bytes that the digits occupy outside the value itself.
+    pub(crate) fn heap_size(&self) -> usize {
+        match &self.0 {
+            Repr::Heap { mantissa, .. } => (mantissa.bits() / 8) as usize,
+            _ => 0,
+        }
+    }
+
     /// Zero with the scale 0.
     pub const ZERO: Numeric = Numeric(Repr::Inline { high: 0, low: 0, scale: 0 });
     /// One with the scale 0.

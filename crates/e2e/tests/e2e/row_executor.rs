@@ -1,0 +1,557 @@
+//! Tests of the row executor that need several connections, parameters or another interface: row locks, concurrent
+//! changes, privileges, prepared statements and result formats.
+//!
+//! Most tests also run on PostgreSQL, which validates their expectations.
+
+use atoll_e2e::bank::is_transient;
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::http::request;
+use atoll_e2e::mariadb::MariaDb;
+use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::{Client, Error, Protocol, Reply, Row};
+use serde_json::json;
+use std::time::{Duration, Instant};
+use tokio_postgres::NoTls;
+use tokio_postgres::types::{FromSql, Type};
+
+const WORKERS: usize = 4;
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// MariaDB refreshes its list of lock waits only if the list has not been read for 100 ms.
+const LOCK_WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const USE_ROW_EXECUTOR: &str = "SET atoll.executor = rows";
+
+/// The servers and the table placement for the concurrency scenarios.
+struct Deployment<'a> {
+    nodes: Vec<&'a dyn Server>,
+    /// The options of `CREATE TABLE`.
+    placement: &'a str,
+    /// The relation that has a row for each lock wait.
+    lock_waits: &'a str,
+    /// True if a statement can fail with an error that the client must retry.
+    has_transient_errors: bool,
+}
+
+impl<'a> Deployment<'a> {
+    fn of_atoll(nodes: Vec<&'a dyn Server>, placement: &'a str) -> Self {
+        Deployment { nodes, placement, lock_waits: "atoll.waits", has_transient_errors: false }
+    }
+
+    fn run_scenarios(&self) {
+        limit_locks_only_returned_rows(self);
+        cursor_locks_only_fetched_rows(self);
+        blocked_lock_sees_the_new_version(self);
+        workers_take_each_job_once(self);
+        concurrent_increments_are_not_lost(self);
+    }
+
+    /// Connects to the first node. Another node might still see the locks of a transaction that has just ended.
+    fn connect(&self) -> Client {
+        connect(self.nodes[0])
+    }
+
+    /// Creates a table with the IDs from 1 to `count` and `n = 0`, and returns a connection.
+    fn create_table(&self, name: &str, count: usize) -> Client {
+        let mut client = self.connect();
+        run(&mut client, &format!("CREATE TABLE {name} (id int PRIMARY KEY, n int NOT NULL) {}", self.placement));
+        run(&mut client, &format!("INSERT INTO {name} SELECT g, 0 FROM generate_series(1, {count}) g"));
+        client
+    }
+
+    /// Runs `work` on concurrent connections to all nodes, and returns the sorted numbers that the calls return.
+    fn run_workers(&self, work: impl Fn(&mut Client) -> Vec<usize> + Sync) -> Vec<usize> {
+        let clients: Vec<Client> = self.nodes.iter().copied().cycle().take(WORKERS).map(connect).collect();
+        let work = &work;
+        let mut numbers: Vec<usize> = std::thread::scope(|scope| {
+            let workers: Vec<_> =
+                clients.into_iter().map(|mut client| scope.spawn(move || work(&mut client))).collect();
+            workers.into_iter().flat_map(|worker| worker.join().expect("worker should not panic")).collect()
+        });
+        numbers.sort_unstable();
+        numbers
+    }
+
+    /// Runs a change in its own transaction, and returns the numbers in its first result column.
+    fn change(&self, client: &mut Client, sql: &str) -> Vec<usize> {
+        let started = Instant::now();
+        loop {
+            match client.query(sql) {
+                Ok(reply) => return first_column(&reply).iter().map(|text| text.parse().expect(sql)).collect(),
+                Err(Error::Sql { sqlstate, .. }) if self.has_transient_errors && is_transient(&sqlstate) => {
+                    assert!(started.elapsed() < WAIT_TIMEOUT, "{sql}: keeps failing with {sqlstate}");
+                }
+                Err(error) => panic!("{sql}: {error}"),
+            }
+        }
+    }
+
+    /// Runs `query` while another transaction has run `change`. That transaction commits once the query waits for it.
+    fn run_blocked(&self, change: &str, query: &str) -> Vec<String> {
+        let (mut waiter, mut observer) = (self.connect(), self.connect());
+        std::thread::scope(|scope| {
+            // A panic closes this connection, which unblocks the query.
+            let mut holder = self.connect();
+            run(&mut holder, "BEGIN");
+            run(&mut holder, change);
+            let blocked = scope.spawn(move || rows(&mut waiter, query));
+            let started = Instant::now();
+            loop {
+                std::thread::sleep(LOCK_WAIT_POLL_INTERVAL);
+                assert!(!blocked.is_finished(), "{query}: did not wait for {change}");
+                if rows(&mut observer, &format!("SELECT count(*) FROM {}", self.lock_waits)) != ["0"] {
+                    break;
+                }
+                assert!(started.elapsed() < WAIT_TIMEOUT, "{query}: no lock wait was reported");
+            }
+            run(&mut holder, "COMMIT");
+            blocked.join().expect("blocked query should succeed")
+        })
+    }
+}
+
+fn first_column(reply: &Reply) -> Vec<String> {
+    reply.rows.iter().map(|row| row[0].clone().unwrap_or_default()).collect()
+}
+
+/// Returns the IDs of the rows that another connection has locked.
+fn locked_ids(client: &mut Client, table: &str) -> Vec<String> {
+    let unlocked = rows(client, &format!("SELECT id FROM {table} FOR UPDATE SKIP LOCKED"));
+    let mut ids = rows(client, &format!("SELECT id FROM {table} ORDER BY id"));
+    ids.retain(|id| !unlocked.contains(id));
+    ids
+}
+
+fn limit_locks_only_returned_rows(deployment: &Deployment<'_>) {
+    let (mut holder, mut other) = (deployment.create_table("limited", 9), deployment.connect());
+    for (query, count) in [
+        ("SELECT * FROM (SELECT id FROM limited FOR UPDATE SKIP LOCKED) s LIMIT 1", 1),
+        ("SELECT * FROM (SELECT id FROM limited ORDER BY id FOR UPDATE SKIP LOCKED) s LIMIT 2", 2),
+        ("SELECT id FROM limited WHERE id > 2 ORDER BY n, id LIMIT 3 FOR UPDATE SKIP LOCKED", 3),
+    ] {
+        run(&mut holder, "BEGIN");
+        let returned = rows(&mut holder, query);
+        assert_eq!(returned.len(), count, "{query}");
+        assert_eq!(locked_ids(&mut other, "limited"), returned, "{query}");
+        // Skipped rows do not count towards the limit.
+        assert_eq!(rows(&mut other, query).len(), count, "{query}");
+        run(&mut holder, "COMMIT");
+    }
+}
+
+fn cursor_locks_only_fetched_rows(deployment: &Deployment<'_>) {
+    let (mut holder, mut other) = (deployment.create_table("fetched", 9), deployment.connect());
+    run(&mut holder, "BEGIN");
+    run(&mut holder, "DECLARE c CURSOR FOR SELECT id, n FROM fetched WHERE n < 9 ORDER BY id FOR UPDATE SKIP LOCKED");
+    assert!(locked_ids(&mut other, "fetched").is_empty());
+    assert_eq!(rows(&mut holder, "FETCH 2 FROM c"), ["1,0", "2,0"]);
+    assert_eq!(locked_ids(&mut other, "fetched"), ["1", "2"]);
+
+    run(&mut holder, "UPDATE fetched SET n = 1 WHERE id = 2");
+    assert_eq!(rows(&mut holder, "FETCH 1 FROM c"), ["3,0"]);
+    assert_eq!(locked_ids(&mut other, "fetched"), ["1", "2", "3"]);
+
+    // The cursor skips a locked row, a deleted row and a row that no longer matches. It returns the latest version of
+    // a changed row, even if a later statement of its transaction has taken a new snapshot.
+    run(&mut other, "DELETE FROM fetched WHERE id = 5");
+    run(&mut other, "UPDATE fetched SET n = 9 WHERE id = 6");
+    run(&mut other, "UPDATE fetched SET n = 7 WHERE id = 7");
+    run(&mut other, "BEGIN");
+    run(&mut other, "SELECT id FROM fetched WHERE id = 4 FOR UPDATE");
+    run(&mut holder, "UPDATE fetched SET n = 1 WHERE id = 3");
+    assert_eq!(rows(&mut holder, "FETCH 1 FROM c"), ["7,7"]);
+    assert_eq!(rows(&mut other, "SELECT id FROM fetched WHERE id >= 7 ORDER BY id FOR UPDATE SKIP LOCKED"), ["8", "9"]);
+    run(&mut other, "COMMIT");
+    run(&mut holder, "COMMIT");
+}
+
+fn blocked_lock_sees_the_new_version(deployment: &Deployment<'_>) {
+    deployment.create_table("blocked", 4);
+    let first_pending = "SELECT id, n FROM blocked WHERE n = 0 ORDER BY id LIMIT 1 FOR UPDATE";
+    for (change, query, expected) in [
+        ("UPDATE blocked SET n = 5 WHERE id = 1", "SELECT n, n * 2 FROM blocked WHERE id = 1 FOR UPDATE", "5,10"),
+        ("UPDATE blocked SET n = 6 WHERE id = 2", first_pending, "3,0"),
+        ("DELETE FROM blocked WHERE id = 3", first_pending, "4,0"),
+    ] {
+        assert_eq!(deployment.run_blocked(change, query), [expected], "{change}");
+    }
+}
+
+fn workers_take_each_job_once(deployment: &Deployment<'_>) {
+    const JOBS: usize = 200;
+    let mut client = deployment.create_table("jobs", JOBS);
+    let drain = |take: &str, count_pending: &str| {
+        let started = Instant::now();
+        let taken = deployment.run_workers(|client| {
+            let mut taken = Vec::new();
+            loop {
+                let ids = deployment.change(client, take);
+                // An empty result can also mean that the remaining jobs are locked.
+                if ids.is_empty() && rows(client, count_pending) == ["0"] {
+                    return taken;
+                }
+                taken.extend(ids);
+                assert!(started.elapsed() < WAIT_TIMEOUT * 5, "{take}: the queue does not drain");
+            }
+        });
+        assert_eq!(taken, (1..=JOBS).collect::<Vec<_>>(), "{take}");
+    };
+    drain(
+        "UPDATE jobs SET n = n + 1 \
+         WHERE id = (SELECT id FROM jobs WHERE n = 0 ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id",
+        "SELECT count(*) FROM jobs WHERE n = 0",
+    );
+    assert_eq!(rows(&mut client, "SELECT min(n), max(n) FROM jobs"), ["1,1"]);
+    drain(
+        "DELETE FROM jobs WHERE id IN (SELECT id FROM jobs ORDER BY id LIMIT 3 FOR UPDATE SKIP LOCKED) RETURNING id",
+        "SELECT count(*) FROM jobs",
+    );
+}
+
+fn concurrent_increments_are_not_lost(deployment: &Deployment<'_>) {
+    const ROUNDS: usize = 10;
+    let mut client = deployment.create_table("counters", 2);
+    let repeat =
+        |sql: &str| deployment.run_workers(|client| (0..ROUNDS).flat_map(|_| deployment.change(client, sql)).collect());
+    let total = WORKERS * ROUNDS;
+    let every_value: Vec<usize> = (1..=total).collect();
+    assert_eq!(repeat("UPDATE counters SET n = n + 1 WHERE id = 1 RETURNING n"), every_value);
+    repeat("MERGE INTO counters c USING (VALUES (2)) v (id) ON c.id = v.id WHEN MATCHED THEN UPDATE SET n = n + 1");
+    // The workers also compete to insert this row.
+    let upsert = "INSERT INTO counters AS c VALUES (3, 1) ON CONFLICT (id) DO UPDATE SET n = c.n + (SELECT excluded.n) \
+                  RETURNING n";
+    assert_eq!(repeat(upsert), every_value);
+    assert_eq!(rows(&mut client, "SELECT n FROM counters"), vec![total.to_string(); 3]);
+}
+
+#[test]
+fn concurrency_on_postgresql() {
+    let postgres = PostgreSql::start();
+    let lock_waits = "pg_locks WHERE NOT granted";
+    Deployment { nodes: vec![&postgres], placement: "", lock_waits, has_transient_errors: false }.run_scenarios();
+}
+
+#[test]
+fn concurrency_on_embedded_sites() {
+    let atoll = Atoll::start();
+    run(&mut connect(&atoll), "CREATE SITE second ENGINE embedded");
+    Deployment::of_atoll(vec![&atoll], "WITH (fragments = 4, sites = 'main, second')").run_scenarios();
+}
+
+#[test]
+fn concurrency_on_two_nodes() {
+    let cluster = Cluster::start(2);
+    let placement = "WITH (fragments = 4, sites = 'main, node2')";
+    Deployment::of_atoll(vec![cluster.node(1), cluster.node(2)], placement).run_scenarios();
+}
+
+fn run_scenarios_on_external_site(engine: &str, url: &str) {
+    let atoll = Atoll::start();
+    run(&mut connect(&atoll), &format!("CREATE SITE s1 ENGINE {engine} OPTIONS (url '{url}')"));
+    let mut deployment = Deployment::of_atoll(vec![&atoll], "WITH (fragments = 2, sites = 's1')");
+    deployment.has_transient_errors = true;
+    deployment.run_scenarios();
+}
+
+#[test]
+fn concurrency_on_a_postgresql_site() {
+    let postgres = PostgreSql::start();
+    run_scenarios_on_external_site("postgres", &postgres.url());
+}
+
+#[test]
+fn concurrency_on_a_mariadb_site() {
+    let mut mariadb = MariaDb::start(&[]).expect("MariaDB should start");
+    run_scenarios_on_external_site("mysql", &mariadb.fresh_database().expect("database should be created"));
+}
+
+/// Runs a scenario on PostgreSQL and then on Atoll.
+fn on_both_servers(scenario: impl Fn(&dyn Server)) {
+    scenario(&PostgreSql::start());
+    scenario(&Atoll::start());
+}
+
+fn connect_as(server: &dyn Server, user: &str) -> Client {
+    Client::connect(server.address(), user, server.database()).unwrap_or_else(|error| panic!("{user}: {error}"))
+}
+
+#[track_caller]
+fn assert_fails(client: &mut Client, sql: &str, sqlstate: &str) {
+    for protocol in [Protocol::Simple, Protocol::Extended] {
+        let result = client.run(sql, protocol);
+        assert_eq!(result.as_ref().err().and_then(Error::sqlstate), Some(sqlstate), "{sql}: {result:?}");
+    }
+}
+
+const CREATE_MERGE_TABLES: &str = "
+    CREATE TABLE dst (id int PRIMARY KEY, n int); INSERT INTO dst VALUES (1, 10), (2, 20);
+    CREATE TABLE src (id int PRIMARY KEY, n int); INSERT INTO src VALUES (2, 2), (3, 3)";
+
+fn merge(clauses: &str) -> String {
+    format!("MERGE INTO dst USING src ON dst.id = src.id {clauses}")
+}
+
+#[test]
+fn statements_need_exactly_their_privileges() {
+    let merge_with = |clauses: &str, privileges: &[&'static str]| {
+        (merge(clauses), [privileges, ["SELECT ON dst", "SELECT ON src"].as_slice()].concat())
+    };
+    let other = |sql: &str, privileges: &[&'static str]| (sql.to_owned(), privileges.to_vec());
+    let cases = [
+        merge_with("WHEN MATCHED THEN UPDATE SET n = 0", &["UPDATE ON dst"]),
+        merge_with("WHEN MATCHED THEN DELETE", &["DELETE ON dst"]),
+        merge_with("WHEN NOT MATCHED THEN INSERT VALUES (src.id)", &["INSERT ON dst"]),
+        // An action needs its privilege even if no row reaches it.
+        merge_with(
+            "WHEN MATCHED AND false THEN DELETE WHEN MATCHED THEN UPDATE SET n = 0",
+            &["DELETE ON dst", "UPDATE ON dst"],
+        ),
+        other("WITH unread AS (DELETE FROM dst) SELECT 1", &["DELETE ON dst"]),
+        other(
+            "WITH moved AS (DELETE FROM src RETURNING id) INSERT INTO dst SELECT id + 10 FROM moved",
+            &["DELETE ON src", "SELECT ON src", "INSERT ON dst"],
+        ),
+        other("UPDATE dst SET (n) = (SELECT max(src.n) FROM src)", &["UPDATE ON dst", "SELECT ON src"]),
+        other("INSERT INTO dst VALUES (30) RETURNING (SELECT max(n) FROM src)", &["INSERT ON dst", "SELECT ON src"]),
+        other(
+            "INSERT INTO dst VALUES (1) ON CONFLICT (id) DO UPDATE SET n = (SELECT max(n) FROM src)",
+            &["INSERT ON dst", "UPDATE ON dst", "SELECT ON dst", "SELECT ON src"],
+        ),
+        other("SELECT count(*) FROM src TABLESAMPLE BERNOULLI (0)", &["SELECT ON src"]),
+        other("SELECT * FROM (SELECT id FROM dst FOR UPDATE) s LIMIT 1", &["SELECT ON dst", "UPDATE ON dst"]),
+    ];
+    on_both_servers(|server| {
+        let mut admin = connect(server);
+        run(&mut admin, CREATE_MERGE_TABLES);
+        run(&mut admin, "CREATE ROLE bob LOGIN");
+        let mut bob = connect_as(server, "bob");
+        for (sql, privileges) in &cases {
+            for privilege in privileges {
+                run(&mut admin, &format!("GRANT {privilege} TO bob"));
+            }
+            run(&mut bob, sql);
+            for privilege in privileges {
+                run(&mut admin, &format!("REVOKE {privilege} FROM bob"));
+                assert_fails(&mut bob, sql, "42501");
+                run(&mut admin, &format!("GRANT {privilege} TO bob"));
+            }
+            run(&mut admin, "REVOKE ALL ON dst, src FROM bob");
+        }
+    });
+}
+
+#[test]
+fn merge_reads_views_as_their_owner_and_checks_each_execution() {
+    const MERGE: &str = "MERGE INTO dst USING shown s ON dst.id = s.id WHEN MATCHED THEN UPDATE SET n = dst.n + s.n";
+    on_both_servers(|server| {
+        let mut admin = connect(server);
+        run(&mut admin, CREATE_MERGE_TABLES);
+        run(&mut admin, "CREATE ROLE ann LOGIN; CREATE ROLE bob LOGIN; GRANT CREATE ON SCHEMA public TO ann");
+        run(&mut admin, "GRANT SELECT ON src TO ann; GRANT SELECT, UPDATE ON dst TO bob");
+        let (mut ann, mut bob) = (connect_as(server, "ann"), connect_as(server, "bob"));
+        run(&mut ann, "CREATE VIEW shown AS SELECT id, n FROM src");
+        assert_fails(&mut bob, MERGE, "42501");
+        run(&mut ann, "GRANT SELECT ON shown TO bob");
+        run(&mut bob, &format!("PREPARE apply AS {MERGE}"));
+        assert_eq!(bob.query("EXECUTE apply").expect(MERGE).tag, "MERGE 1");
+
+        run(&mut admin, "REVOKE UPDATE ON dst FROM bob");
+        assert_fails(&mut bob, "EXECUTE apply", "42501");
+        run(&mut admin, "GRANT UPDATE ON dst TO bob");
+        run(&mut bob, "EXECUTE apply");
+
+        // The caller's own privilege on the table does not replace the owner's.
+        run(&mut admin, "REVOKE SELECT ON src FROM ann; GRANT SELECT ON src TO bob");
+        assert_fails(&mut bob, "EXECUTE apply", "42501");
+        assert_fails(&mut admin, MERGE, "42501");
+        assert_eq!(rows(&mut admin, "SELECT * FROM dst ORDER BY id"), ["1,10", "2,24"]);
+    });
+}
+
+#[test]
+fn read_only_transaction_rejects_changes() {
+    let all_actions = merge("WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (src.id, src.n)");
+    let no_rows = merge("WHEN MATCHED AND src.n < 0 THEN DELETE");
+    on_both_servers(|server| {
+        let mut client = connect(server);
+        run(&mut client, CREATE_MERGE_TABLES);
+        for sql in [
+            all_actions.as_str(),
+            no_rows.as_str(),
+            "WITH unread AS (DELETE FROM dst) SELECT 1",
+            "UPDATE dst SET (n) = (SELECT max(n) FROM src) WHERE id = 99",
+        ] {
+            run(&mut client, "BEGIN READ ONLY");
+            assert_eq!(expect_sql_error(&mut client, sql).0, "25006", "{sql}");
+            run(&mut client, "ROLLBACK");
+        }
+        // The command tag counts the rows of all actions.
+        assert_eq!(client.query(&no_rows).expect("MERGE should succeed").tag, "MERGE 0");
+        assert_eq!(client.query(&all_actions).expect("MERGE should succeed").tag, "MERGE 2");
+    });
+}
+
+#[test]
+fn parameters_get_their_types_from_operators() {
+    const INT4: u32 = 23;
+    on_both_servers(|server| {
+        let mut client = connect(server);
+        run(&mut client, "CREATE TABLE docs (id int PRIMARY KEY, doc jsonb, tags text[])");
+        run(
+            &mut client,
+            r#"INSERT INTO docs VALUES
+               (1, '{"a": 1, "0": "key"}', '{x,y}'), (2, '{"a": 2}', '{z}'), (3, '["element"]', NULL)"#,
+        );
+        for (sql, parameter, expected) in [
+            ("SELECT id FROM docs WHERE doc @> $1 ORDER BY id", r#"{"a": 1}"#, "1"),
+            ("SELECT id FROM docs WHERE doc @> $1 ORDER BY id", "{}", "1,2"),
+            ("SELECT doc ->> $1 FROM docs ORDER BY id", "a", "1,2,"),
+            // The parameter is text, so it is a key and not an array index.
+            ("SELECT doc ->> $1 FROM docs ORDER BY id", "0", "key,,"),
+            ("SELECT id FROM docs WHERE tags && $1 ORDER BY id", "{y,z}", "1,2"),
+            ("SELECT id FROM docs WHERE tags && $1 ORDER BY id", "{}", ""),
+        ] {
+            let reply = client.execute(sql, &[Some(parameter)]).expect(sql);
+            assert_eq!(first_column(&reply).join(","), expected, "{sql} with {parameter}");
+        }
+
+        let mut add = |a: i32, b: i32| {
+            let (a, b) = (a.to_be_bytes(), b.to_be_bytes());
+            client.execute_typed("SELECT $1 + $2", &[INT4, INT4], true, &[Some(a.as_slice()), Some(b.as_slice())])
+        };
+        let sum = add(40, 2).expect("addition should succeed");
+        assert_eq!(sum.scalar(), Some("42"));
+        assert_eq!(sum.columns.expect("result should have columns")[0].type_oid, INT4);
+        assert_eq!(add(i32::MAX, 1).expect_err("addition should overflow").sqlstate(), Some("22003"));
+    });
+}
+
+#[test]
+fn prepared_statements_follow_schema_changes() {
+    on_both_servers(|server| {
+        let (mut client, mut admin) = (connect(server), connect(server));
+        run(&mut admin, "CREATE TABLE t (id int PRIMARY KEY, unused text, n int)");
+        run(
+            &mut client,
+            "PREPARE put (int) AS MERGE INTO t USING (SELECT $1 AS id) s ON t.id = s.id \
+             WHEN MATCHED THEN UPDATE SET n = n + 1 WHEN NOT MATCHED THEN INSERT (id, n) VALUES (s.id, 1)",
+        );
+        run(&mut client, "PREPARE one (int) AS SELECT n * 10 FROM t WHERE id = $1 FOR UPDATE");
+        run(&mut client, "PREPARE whole (int) AS SELECT * FROM t WHERE id = $1 FOR UPDATE");
+        run(&mut client, "EXECUTE put (1); EXECUTE one (1); EXECUTE whole (1)");
+
+        run(&mut admin, "ALTER TABLE t DROP COLUMN unused");
+        run(&mut admin, "ALTER TABLE t ADD COLUMN added int DEFAULT 7");
+        run(&mut admin, "ALTER TABLE t ADD CONSTRAINT small CHECK (n < 3)");
+        run(&mut client, "EXECUTE put (1); EXECUTE put (2)");
+        assert_eq!(rows(&mut client, "SELECT * FROM t ORDER BY id"), ["1,2,7", "2,1,7"]);
+        assert_eq!(rows(&mut client, "EXECUTE one (1)"), ["20"]);
+        assert_eq!(expect_sql_error(&mut client, "EXECUTE put (1)").0, "23514");
+        assert_eq!(expect_sql_error(&mut client, "EXECUTE whole (1)").0, "0A000");
+
+        run(&mut admin, "ALTER TABLE t RENAME COLUMN n TO renamed");
+        assert_eq!(expect_sql_error(&mut client, "EXECUTE one (1)").0, "42703");
+    });
+}
+
+#[test]
+fn plan_cache_does_not_freeze_the_current_time() {
+    const SQL: &str = "SELECT 'now'::timestamptz, 'now'::timestamptz = now()";
+    on_both_servers(|server| {
+        let mut client = connect(server);
+        let mut earlier: Vec<Row> = Vec::new();
+        for protocol in [Protocol::Simple, Protocol::Extended].repeat(3) {
+            let row = client.run(SQL, protocol).expect(SQL).rows.remove(0);
+            assert_eq!(row[1].as_deref(), Some("t"), "{protocol:?}");
+            assert!(!earlier.contains(&row), "{protocol:?}: {row:?} was returned before");
+            earlier.push(row);
+        }
+    });
+}
+
+/// A value of any type in binary format.
+struct Binary(Vec<u8>);
+
+impl<'a> FromSql<'a> for Binary {
+    fn from_sql(_: &Type, raw: &'a [u8]) -> Result<Self, Box<dyn std::error::Error + Sync + Send>> {
+        Ok(Binary(raw.to_vec()))
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+}
+
+#[tokio::test]
+async fn binary_results_match_postgresql() -> Result<(), tokio_postgres::Error> {
+    let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
+    let mut clients: Vec<tokio_postgres::Client> = Vec::new();
+    for url in [postgres.url(), atoll.url()] {
+        let (client, connection) = tokio_postgres::connect(&url, NoTls).await?;
+        tokio::spawn(connection);
+        clients.push(client);
+    }
+    for expression in [
+        "1.50",
+        "0.000",
+        "-12345.678::numeric(10,4)",
+        "1 / 3.0",
+        "1e50 + 1e-30",
+        "'NaN'::numeric",
+        "'-Infinity'::numeric",
+        "ARRAY[1.50, 2, NULL, 'NaN']",
+        "'infinity'::date",
+        "'-infinity'::timestamp",
+        "'infinity'::timestamptz",
+        "ARRAY[date '2024-02-29', 'infinity']",
+        "interval '100000 years 1 microsecond'",
+        "ARRAY[[1, 2, 3], [4, NULL, 6]]",
+        "ARRAY[['a'], ['b,c']]",
+        "'[0:1]={7,8}'::int[]",
+        "timetz '10:30:00.5-05:30'",
+    ] {
+        let mut results = Vec::new();
+        for client in &clients {
+            let row = client.query_one(format!("SELECT {expression}").as_str(), &[]).await.expect(expression);
+            results.push((row.columns()[0].type_().oid(), row.get::<_, Binary>(0).0));
+        }
+        assert_eq!(results[1], results[0], "{expression}");
+    }
+    Ok(())
+}
+
+#[test]
+fn long_result_mixes_finite_and_infinite_dates() {
+    // The kinds of values change within the first 1,024 rows, at that boundary and after it.
+    const SQL: &str = "
+        SELECT g, d, d::timestamp AS midnight, ARRAY[d, date '2024-01-01'] AS pair
+        FROM generate_series(1, 2500) g, LATERAL (
+            SELECT CASE WHEN g % 700 = 0 OR g = 1025 THEN date 'infinity' WHEN g > 2400 THEN date '-infinity'
+                        WHEN g % 11 > 0 THEN date '2024-01-01' + g END AS d) dates
+        ORDER BY g";
+    let (postgres, atoll) = (PostgreSql::start(), Atoll::start().with_setting(USE_ROW_EXECUTOR));
+    let expected = connect(&postgres).query(SQL).expect(SQL);
+    let mut client = connect(&atoll);
+    for protocol in [Protocol::Simple, Protocol::Extended] {
+        let actual = client.run(SQL, protocol).expect(SQL);
+        assert_eq!((&actual.columns, actual.rows.len()), (&expected.columns, expected.rows.len()));
+        assert_eq!(actual.rows.iter().zip(&expected.rows).find(|(a, b)| a != b), None, "{protocol:?}");
+    }
+    // Each FETCH ends in the middle of a batch.
+    run(&mut client, "BEGIN");
+    run(&mut client, &format!("DECLARE c CURSOR FOR {SQL}"));
+    for expected_rows in expected.rows.chunks(900) {
+        assert_eq!(client.query("FETCH 900 FROM c").expect("FETCH should succeed").rows, expected_rows);
+    }
+}
+
+#[test]
+fn http_returns_exact_numerics_as_json_numbers() {
+    let atoll = Atoll::start();
+    let query = "SELECT 1.50 AS a, 1 / 3.0 AS b, 'NaN'::numeric AS c, '-Infinity'::numeric AS d, ARRAY[1.50, 2] AS e";
+    let body = json!({ "query": query }).to_string();
+    let response = request(atoll.http_address(), &["POST /query", "Content-Type: application/json"], body.as_bytes());
+    // A JSON parser would round the numbers, so the text is compared.
+    let text = response.expect("server should respond").text();
+    let expected = r#""data":[{"a":1.50,"b":0.33333333333333333333,"c":"NaN","d":"-Infinity","e":[1.50,2]}]"#;
+    assert!(text.contains(expected), "{text}");
+}

@@ -1,0 +1,143 @@
+//! The buffered changes of one statement, and the order in which they are written.
+//!
+//! Invariant: nothing is written until every row to update or delete is locked and known to be unchanged.
+
+use super::row_id;
+use atoll_model::{Result, Row, Table, Value};
+use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
+use atoll_ports::site::{LockMode, LockWait, RowChange};
+use atoll_sql::eval::RowId;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+/// Rows per write call for inserts, which bounds the size of a request to a site.
+const INSERT_CHUNK_ROWS: usize = 8192;
+
+/// A change of a stored row.
+pub(super) struct Change {
+    pub(super) id: RowId,
+    /// The latest version of the row, once it is locked.
+    pub(super) old: Option<Row>,
+    /// The new values by position, or `None` to delete the row.
+    pub(super) assigned: Option<Vec<(usize, Value)>>,
+}
+
+/// The changes of one table.
+pub(super) struct TableChanges {
+    pub(super) table: Arc<Table>,
+    pub(super) inserted: Vec<Row>,
+    pub(super) changed: Vec<Change>,
+}
+
+impl TableChanges {
+    pub(super) fn new(table: &Arc<Table>) -> Self {
+        TableChanges { table: table.clone(), inserted: Vec::new(), changed: Vec::new() }
+    }
+
+    /// Locks the rows whose latest version is unknown, and reads it. Returns false if one of them has changed.
+    pub(super) async fn lock(&mut self, txn: &dyn Transaction) -> Result<bool> {
+        let mut by_fragment: BTreeMap<usize, Vec<(Vec<Value>, &mut Change)>> = BTreeMap::new();
+        for change in self.changed.iter_mut().filter(|change| change.old.is_none()) {
+            let (position, key) = row_id::decode(&change.id)?;
+            by_fragment.entry(position).or_default().push((key, change));
+        }
+        let mut is_unchanged = true;
+        for (position, mut changes) in by_fragment {
+            // Lock in key order, so that two statements on the same rows do not deadlock.
+            changes.sort_by(|(a, _), (b, _)| {
+                a.iter().zip(b).filter_map(|(a, b)| a.compare(b)).fold(Ordering::Equal, Ordering::then)
+            });
+            let (keys, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
+            let fragment = FragmentRef { table: self.table.clone(), position };
+            let rows = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+            for (change, locked) in changes.into_iter().zip(rows) {
+                is_unchanged &= !locked.changed && locked.row.is_some();
+                change.old = locked.row;
+            }
+        }
+        Ok(is_unchanged)
+    }
+
+    fn references(&self, other: &TableChanges) -> bool {
+        self.table.foreign_keys.iter().any(|key| key.parent == other.table.id)
+    }
+
+    fn deletes(&self) -> bool {
+        self.changed.iter().any(|change| change.assigned.is_none())
+    }
+
+    /// Removes the inserted rows that take the place of no changed row, so that they can be written before the others.
+    fn take_independent_inserts(&mut self) -> TableChanges {
+        let unique = self.table.indexes.iter().filter(|index| index.unique).map(|index| &index.columns);
+        let keys: Vec<Vec<usize>> = unique
+            .chain([&self.table.key])
+            .map(|columns| columns.iter().filter_map(|id| self.table.position(*id)).collect())
+            .collect();
+        let unique_values = |row: &Row| -> Vec<_> {
+            keys.iter()
+                .enumerate()
+                .map(|(nth, key)| row_id::encode(nth, &key.iter().map(|at| row[*at].clone()).collect::<Vec<_>>()).ok())
+                .collect()
+        };
+        let freed: HashSet<_> = self.changed.iter().flat_map(|change| &change.old).flat_map(unique_values).collect();
+        let inserted =
+            self.inserted.extract_if(.., |row| !unique_values(row).iter().any(|value| freed.contains(value))).collect();
+        TableChanges { inserted, ..TableChanges::new(&self.table) }
+    }
+
+    async fn write(mut self, txn: &dyn Transaction, cluster: &dyn Cluster) -> Result<()> {
+        let hidden = self.table.columns.iter().position(|column| column.hidden);
+        if let Some(hidden) = hidden.filter(|_| !self.inserted.is_empty()) {
+            let first = cluster.sequences().row_ids(self.inserted.len() as u32);
+            self.inserted.iter_mut().zip(first..).for_each(|(row, id)| row[hidden] = Value::Int8(id));
+        }
+        // A row can refer to any other row of the same call, but not to one of a later call.
+        let chunk_rows =
+            if self.changed.is_empty() && !self.references(&self) { INSERT_CHUNK_ROWS } else { usize::MAX };
+        let changed = self.changed.into_iter().filter_map(|Change { old, assigned, .. }| {
+            let old = old?;
+            let Some(assigned) = assigned else { return Some(RowChange::Delete(old)) };
+            let mut new = old.clone();
+            assigned.into_iter().for_each(|(position, value)| new[position] = value);
+            Some(RowChange::Update { old, new })
+        });
+        let mut changes: Vec<RowChange> = changed.collect();
+        changes.extend(self.inserted.into_iter().map(RowChange::Insert));
+        let mut changes = changes.into_iter();
+        // Even an empty call checks that the transaction may write.
+        loop {
+            txn.write(&self.table, changes.by_ref().take(chunk_rows).collect()).await?;
+            if changes.len() == 0 {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Writes locked changes. Foreign keys are checked for each table in turn, so a referenced table comes first, unless
+/// the statement deletes from it.
+pub(super) async fn write(mut pending: Vec<TableChanges>, txn: &dyn Transaction, cluster: &dyn Cluster) -> Result<()> {
+    let must_precede = |a: &TableChanges, b: &TableChanges| {
+        a.table.id != b.table.id && ((b.references(a) && !a.deletes()) || (a.references(b) && b.deletes()))
+    };
+    for index in 0..pending.len() {
+        let table = &pending[index];
+        if table.deletes() && pending.iter().any(|other| other.table.id != table.table.id && other.references(table)) {
+            let early = pending[index].take_independent_inserts();
+            pending.push(early);
+        }
+    }
+    let mut has_written = false;
+    while !pending.is_empty() {
+        let next = pending.iter().position(|table| !pending.iter().any(|other| must_precede(other, table)));
+        let mut table = pending.remove(next.unwrap_or(0));
+        if std::mem::replace(&mut has_written, true) && !table.table.foreign_keys.is_empty() {
+            // A cascade from an earlier table may have changed or deleted these rows.
+            table.changed.iter_mut().for_each(|change| change.old = None);
+            table.lock(txn).await?;
+        }
+        table.write(txn, cluster).await?;
+    }
+    Ok(())
+}

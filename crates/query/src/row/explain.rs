@@ -1,0 +1,74 @@
+//! EXPLAIN for the row executor: one line for each operator that does more than compute or select columns.
+
+use super::plan::RowPlan;
+use atoll_sql::algebra::{self, Action, Reach, Relation, Scan};
+use std::collections::HashMap;
+
+/// The depth beyond which lines are not indented further, so that the text stays linear in the size of the plan.
+const MAX_INDENT: usize = 64;
+
+pub(crate) fn explain(plan: &RowPlan) -> Vec<String> {
+    let scans = algebra::scans(&plan.algebra.root).into_iter().map(|(scan, conditions)| {
+        (std::ptr::from_ref(scan), Reach::of(&scan.table, &algebra::bounds(scan, &conditions, &mut |_| true)))
+    });
+    let reaches: HashMap<*const Scan, Reach> = scans.collect();
+    let (mut lines, mut pending) = (vec!["Row executor".to_owned()], vec![(&plan.algebra.root, 0, "")]);
+    while let Some((relation, depth, role)) = pending.pop() {
+        let mut inputs = Vec::new();
+        relation.for_each_input(&mut |input| inputs.push((input, "")));
+        relation.for_each_subquery(&mut |subquery| inputs.push((&*subquery.relation, "Subquery: ")));
+        let line = describe(relation, &reaches);
+        for (index, (input, own_role)) in inputs.into_iter().enumerate().rev() {
+            let inherits_role = line.is_none() && index == 0;
+            pending.push((input, depth + usize::from(line.is_some()), if inherits_role { role } else { own_role }));
+        }
+        lines.extend(line.map(|line| format!("{}  ->  {role}{line}", "      ".repeat(depth.min(MAX_INDENT)))));
+    }
+    lines
+}
+
+fn describe(relation: &Relation, reaches: &HashMap<*const Scan, Reach>) -> Option<String> {
+    let name = match relation {
+        Relation::Map(..) | Relation::Project(..) => return None,
+        Relation::Scan(scan) => {
+            let access = match reaches.get(&std::ptr::from_ref(&**scan)) {
+                Some(Reach::Key) => "by unique key",
+                Some(Reach::Prefix) => "by index",
+                Some(Reach::Range) => "by index range",
+                Some(Reach::Table) | None => "all rows",
+            };
+            return Some(format!("Scan on {} ({access})", scan.table.name));
+        }
+        Relation::Join(join) => {
+            let method = match (join.lateral, join.lookup) {
+                (true, _) => "lateral",
+                (_, true) => "lookup",
+                _ => "hash",
+            };
+            return Some(format!("{:?} join ({method})", join.kind));
+        }
+        Relation::Modify(_, modify) => {
+            let verb = match modify.actions.as_slice() {
+                [(None, Action::Insert(..))] => "Insert",
+                [(None, Action::Update(_))] => "Update",
+                [(None, Action::Delete)] => "Delete",
+                _ => "Merge",
+            };
+            return Some(format!("{verb} on {}", modify.table.name));
+        }
+        Relation::SetOperation(operation) => return Some(format!("{:?}", operation.operator)),
+        Relation::Unit | Relation::Values { .. } => "Values",
+        Relation::Functions { .. } => "Function scan",
+        Relation::Filter(..) => "Filter",
+        Relation::Aggregate(..) => "Aggregate",
+        Relation::Window(..) => "Window",
+        Relation::Distinct(..) => "Distinct",
+        Relation::Sort(..) => "Sort",
+        Relation::Limit(..) => "Limit",
+        Relation::Lock(..) => "Lock rows",
+        Relation::With(..) => "With",
+        Relation::CommonTableScan { .. } => "Common table scan",
+        Relation::Recursion(_) => "Recursive union",
+    };
+    Some(name.to_owned())
+}

@@ -1,0 +1,115 @@
+//! Results of the row executor, as rows and as Arrow batches.
+//!
+//! Invariant: a value in text format cannot share an array with others, so the batches of one result can differ in
+//! their schemas.
+
+use super::plan::RowPlan;
+use super::values;
+use crate::rows;
+use atoll_model::{Result, Row, SqlType, Value};
+use atoll_ports::session::{BatchStream, ResultColumn};
+use atoll_sql::types::{Datum, Settings};
+use datafusion::arrow::array::RecordBatch;
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::task::Poll;
+
+const MAX_CHUNK_ROWS: usize = 1024;
+const MAX_CHUNK_BYTES: usize = 1 << 20;
+
+/// Consecutive rows of a result.
+#[derive(Default)]
+pub(super) struct Chunk {
+    pub(super) rows: Vec<Row>,
+    pub(super) is_last: bool,
+}
+
+pub(super) type Chunks = BoxStream<'static, Result<Chunk>>;
+
+/// Returns true if a chunk of this size should be sent.
+pub(super) fn is_full(rows: usize, bytes: usize) -> bool {
+    rows >= MAX_CHUNK_ROWS || bytes >= MAX_CHUNK_BYTES
+}
+
+pub(super) fn row(plan: &RowPlan, row: &[Datum], settings: &Settings) -> Result<Row> {
+    row.iter().zip(&plan.columns).map(|(value, column)| values::to_result(value, &column.ty, settings)).collect()
+}
+
+/// Passes chunks from a producer to its stream.
+#[derive(Clone, Default)]
+pub(super) struct ChunkSink(Arc<Mutex<Option<Chunk>>>);
+
+impl ChunkSink {
+    /// Hands a chunk over, and returns when the next one is requested.
+    pub(super) async fn send(&self, chunk: Chunk) {
+        *self.0.lock() = Some(chunk);
+        // No waker is needed, because the stream returns the chunk instead of waiting.
+        std::future::poll_fn(|_| if self.0.lock().is_some() { Poll::Pending } else { Poll::Ready(()) }).await;
+    }
+}
+
+/// Returns the chunks that a producer sends, followed by its result. The producer never runs ahead of the reader.
+pub(super) fn generate(producer: impl FnOnce(ChunkSink) -> BoxFuture<'static, Result<Chunk>>) -> Chunks {
+    let sink = ChunkSink::default();
+    let mut running = Some(producer(sink.clone()));
+    let chunks = stream::poll_fn(move |context| match running.as_mut().map(|future| future.as_mut().poll(context)) {
+        None => Poll::Ready(None),
+        Some(Poll::Pending) => sink.0.lock().take().map_or(Poll::Pending, |chunk| Poll::Ready(Some(Ok(chunk)))),
+        Some(Poll::Ready(last)) => {
+            running = None;
+            Poll::Ready(Some(last))
+        }
+    });
+    chunks.boxed()
+}
+
+pub(super) fn batches(columns: &[ResultColumn], chunks: Chunks) -> BatchStream {
+    let columns = columns.to_vec();
+    chunks.map_ok(move |chunk| stream::iter(to_batches(&columns, &chunk.rows))).try_flatten().boxed()
+}
+
+/// Converts rows to as few batches as their values allow.
+fn to_batches(columns: &[ResultColumn], mut rows: &[Row]) -> Vec<Result<RecordBatch>> {
+    let mut batches = Vec::new();
+    while !rows.is_empty() {
+        let mut types: Vec<Option<SqlType>> = vec![None; columns.len()];
+        let fits = |row: &&Row| {
+            let own: Vec<_> = row.iter().zip(columns).map(|(value, column)| carrier(value, &column.ty)).collect();
+            let fits = own.iter().zip(&types).all(|(own, ty)| own.is_none() || ty.is_none() || own == ty);
+            types.iter_mut().zip(own).filter(|(ty, _)| fits && ty.is_none()).for_each(|(ty, own)| *ty = own);
+            fits
+        };
+        let (batch, rest) = rows.split_at(rows.iter().take_while(fits).count());
+        let types: Vec<SqlType> = types.into_iter().map(|ty| ty.unwrap_or(SqlType::Text)).collect();
+        let schema = rows::schema_of(columns.iter().map(|column| column.name.as_str()).zip(&types));
+        batches.push(rows::to_batch(&schema, &types, batch));
+        rows = rest;
+    }
+    batches
+}
+
+/// Returns the type of the Arrow array that can hold a value of a column, or `None` for NULL.
+fn carrier(value: &Value, ty: &SqlType) -> Option<SqlType> {
+    let scalar = if let SqlType::Array(element) = ty { element } else { ty };
+    Some(match value {
+        Value::Null => return None,
+        Value::Text(_) => SqlType::Text,
+        Value::Array(elements) => {
+            // A part without any value says nothing about the other parts.
+            let carriers = elements.iter().filter_map(|element| carrier(element, scalar));
+            let element = carriers.max_by_key(holds_text).unwrap_or_else(|| scalar.clone());
+            SqlType::Array(Box::new(element))
+        }
+        _ => scalar.clone(),
+    })
+}
+
+fn holds_text(ty: &SqlType) -> bool {
+    match ty {
+        SqlType::Array(element) => holds_text(element),
+        other => *other == SqlType::Text,
+    }
+}

@@ -1,0 +1,107 @@
+//! Decides which statements the row executor runs although the planner accepts them too.
+//!
+//! The planner processes batches and pushes work down to sites, so it keeps the statements that may read many rows.
+//!
+//! Invariant: the decision depends only on the statement and the definitions of its tables. It does not change with
+//! their size, their sites or the node.
+
+use super::plan::RowPlan;
+use super::values;
+use atoll_model::{SqlType, UNCONSTRAINED_SCALE};
+use atoll_sql::algebra::{self, Aggregate, BoundKind, Command, Conversion, Expr, ExprKind, Reach, Relation};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::Datum;
+
+/// Maximum number of values in an IN list that are looked up one by one.
+const MAX_LOOKUPS: usize = 32;
+/// Maximum product of the lengths of a statement's `generate_series` calls.
+const MAX_GENERATED_ROWS: u64 = 10_000;
+
+pub(super) fn is_preferred(plan: &RowPlan) -> bool {
+    if relies_on_rounding(plan) {
+        return false;
+    }
+    let (command, operators) = (plan.algebra.command, plan.algebra.root.operators());
+    let changes = operators.iter().filter(|operator| matches!(operator, Relation::Modify(..))).count();
+    if plan.locks_rows || changes > usize::from(command != Command::Select) || command == Command::Merge {
+        return true;
+    }
+    if operators
+        .iter()
+        .any(|operator| matches!(operator, Relation::Aggregate(_, aggregate) if is_wrong_in_planner(aggregate)))
+    {
+        return true;
+    }
+    if generated_rows(&operators).is_none_or(|rows| rows > MAX_GENERATED_ROWS) {
+        return false;
+    }
+    let scans = algebra::scans(&plan.algebra.root);
+    let reach = |max_lookups| {
+        let reaches = scans.iter().map(|(scan, conditions)| {
+            let mut bounds = algebra::bounds(scan, conditions, &mut |_| true);
+            bounds.retain(|bound| lookups(&bound.kind).is_some_and(|count| count <= max_lookups));
+            Reach::of(&scan.table, &bounds)
+        });
+        reaches.max().unwrap_or(Reach::Key)
+    };
+    if command == Command::Select {
+        // The planner's session functions know the system catalogs.
+        let calls_session = plan.any_expr(|expr| matches!(&expr.kind, ExprKind::Call(call) if call.code.is_none()));
+        scans.len() <= 1 && reach(1) == Reach::Key && !calls_session
+    } else {
+        reach(MAX_LOOKUPS) <= Reach::Prefix
+    }
+}
+
+/// Returns true for aggregates that the planner accepts but computes differently from PostgreSQL.
+fn is_wrong_in_planner(aggregate: &Aggregate) -> bool {
+    let calls = || aggregate.calls.iter().map(|(_, call)| call);
+    calls().filter(|call| call.distinct && !call.order_by.is_empty()).count() > 1
+        || calls().any(|call| call.call.function.name == "string_agg" && call.ty.id == TypeId::BYTEA)
+}
+
+/// Returns the number of index lookups for a bound, or `None` if that depends on data.
+fn lookups(kind: &BoundKind<'_>) -> Option<usize> {
+    match kind {
+        BoundKind::OneOf(values) => Some(values.len()),
+        BoundKind::InArray(Expr { kind: ExprKind::Array(elements), .. }) => Some(elements.len()),
+        BoundKind::InArray(_) | BoundKind::InSubquery(..) => None,
+        BoundKind::Is(_) | BoundKind::Above(..) | BoundKind::Below(..) => Some(1),
+    }
+}
+
+/// Returns an upper bound on the rows that `generate_series` calls produce together, if there is one.
+fn generated_rows(operators: &[&Relation]) -> Option<u64> {
+    let functions = operators.iter().flat_map(|operator| match operator {
+        Relation::Functions { calls, .. } => calls.as_slice(),
+        _ => &[],
+    });
+    let integer = |expr: &Expr| match &expr.kind {
+        ExprKind::Constant(value @ (Datum::Int4(_) | Datum::Int8(_))) => value.get::<i64>().ok(),
+        _ => None,
+    };
+    functions.into_iter().try_fold(1_u64, |rows, function| match &function.expr.kind {
+        ExprKind::Call(call) if call.function.name == "generate_series" => {
+            rows.checked_mul(integer(&call.arguments[0])?.abs_diff(integer(&call.arguments[1])?).checked_add(1)?)
+        }
+        _ => Some(rows),
+    })
+}
+
+/// Returns true if the statement may assign a float or a quoted number to a `numeric` column without a declared scale.
+/// The planner rounds these to the stored scale, which programs rely on. The row executor would reject them.
+fn relies_on_rounding(plan: &RowPlan) -> bool {
+    let is_unconstrained = |ty: &SqlType| *values::element_type(ty) == SqlType::Numeric(None);
+    let is_long = |value: &Datum| matches!(value, Datum::Numeric(value) if value.scale() > UNCONSTRAINED_SCALE as u16);
+    let is_inexact = |expr: &Expr| match &expr.kind {
+        ExprKind::Constant(Datum::Array(array)) => array.elements().iter().any(is_long),
+        ExprKind::Constant(value) => is_long(value),
+        ExprKind::Convert(Conversion::ViaText, _) => expr.ty.id == TypeId::NUMERIC,
+        ExprKind::Call(call) => {
+            expr.ty.id == TypeId::NUMERIC && matches!(*call.argument_types, [TypeId::FLOAT4 | TypeId::FLOAT8])
+        }
+        _ => false,
+    };
+    plan.targets.iter().flat_map(|table| &table.columns).any(|column| is_unconstrained(&column.ty))
+        && plan.any_expr(is_inexact)
+}

@@ -1,0 +1,236 @@
+//! Conversion between the types and values of stored rows and those of `atoll_sql`.
+//!
+//! Invariant: no conversion changes a value. A value that a column cannot hold is rejected, and a result that has no
+//! stored form is passed to the client in its text format.
+
+use crate::dml::assign;
+use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value, Zone, text};
+use atoll_ports::session::ResultColumn;
+use atoll_sql::algebra::OutputColumn;
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::{Array, Date, Datum, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type};
+
+/// What PostgreSQL adds to the modifiers of `character`, `character varying` and `numeric`.
+const MODIFIER_OFFSET: i32 = 4;
+/// The greatest precision of a stored `numeric`.
+const MAX_PRECISION: u8 = 38;
+
+/// Returns the binder's form of a type.
+pub(super) fn type_of(ty: &SqlType) -> Result<Type> {
+    let id = TypeId::from_oid(ty.pg_oid()).ok_or_else(|| Error::internal(format!("type {ty} has no object ID")))?;
+    let arguments = match element_type(ty) {
+        SqlType::Array(_) => return Err(Error::unsupported(format!("type {ty} is not supported here"))),
+        SqlType::Numeric(Some((precision, scale))) => vec![i32::from(*precision), i32::from(*scale)],
+        SqlType::Varchar(Some(length)) | SqlType::Char(length) => vec![i32::try_from(*length).unwrap_or(i32::MAX)],
+        other => other.second_digits().map(i32::from).into_iter().collect(),
+    };
+    Type::from_arguments(id, &arguments)
+}
+
+pub(super) fn element_type(ty: &SqlType) -> &SqlType {
+    match ty {
+        SqlType::Array(element) => element,
+        other => other,
+    }
+}
+
+/// Returns true if storage compares the values of a type as SQL does, so that an index can find them.
+pub(super) fn is_searchable(ty: &SqlType) -> bool {
+    use SqlType::{Array, Float4, Float8, Inet, Interval, Json, Jsonb};
+    !matches!(ty, Float4 | Float8 | Interval | Json | Jsonb | Inet | Array(_))
+}
+
+/// Returns the stored type with the same object ID, with the modifier if that has a stored form too.
+fn stored_type(ty: &Type) -> Option<SqlType> {
+    if let Some(id) = ty.id.element() {
+        return Some(SqlType::Array(Box::new(stored_type(&Type { id, ..ty.clone() })?)));
+    }
+    let base = SqlType::from_pg_oid(ty.id.oid()).filter(|base| base.pg_oid() == ty.id.oid())?;
+    let digits = u8::try_from(ty.modifier).ok();
+    let declared = u32::try_from(ty.modifier - MODIFIER_OFFSET).ok();
+    Some(match base {
+        SqlType::Char(_) => SqlType::Char(declared?),
+        SqlType::Varchar(_) => SqlType::Varchar(declared),
+        SqlType::Time(_) => SqlType::Time(digits),
+        SqlType::Timestamp(_) => SqlType::Timestamp(digits),
+        SqlType::TimestampTz(_) => SqlType::TimestampTz(digits),
+        SqlType::Numeric(_) => SqlType::Numeric(declared.and_then(|packed| {
+            let (precision, scale) = (u8::try_from(packed >> 16).ok()?, u8::try_from(packed & 0xffff).ok()?);
+            (precision <= MAX_PRECISION && scale <= precision).then_some((precision, scale.cast_signed()))
+        })),
+        other => other,
+    })
+}
+
+/// Returns `text` or `text[]`, which carries the values of a type that has no stored form.
+fn text_carrier(ty: &Type) -> SqlType {
+    if ty.id.element().is_some() { SqlType::Array(Box::new(SqlType::Text)) } else { SqlType::Text }
+}
+
+/// Returns the type in which a client sends a parameter.
+pub(super) fn parameter_type(ty: &Type) -> SqlType {
+    let ty = Type::with_modifier(ty.id, NO_MODIFIER);
+    stored_type(&ty).unwrap_or_else(|| if ty.id == TypeId::OID { SqlType::Int8 } else { text_carrier(&ty) })
+}
+
+pub(super) fn result_column(column: &OutputColumn) -> ResultColumn {
+    let (name, ty) = (column.name.as_str(), &column.ty);
+    match (stored_type(ty), ty.id.element().unwrap_or(ty.id)) {
+        (Some(stored), _) => ResultColumn::new(name, stored),
+        (None, TypeId::OID) if ty.id == TypeId::OID => {
+            ResultColumn { is_oid: true, ..ResultColumn::new(name, SqlType::Int8) }
+        }
+        (None, TypeId::BPCHAR | TypeId::TIMETZ | TypeId::BIT | TypeId::VARBIT | TypeId::CIDR | TypeId::JSONPATH) => {
+            ResultColumn { text_of_type: Some(ty.id.oid()), ..ResultColumn::new(name, SqlType::Text) }
+        }
+        // Names, row values and the like are reported as text, as the planner reports them.
+        (None, _) => ResultColumn::new(name, text_carrier(ty)),
+    }
+}
+
+/// Converts a parameter that was sent with the type `from`.
+pub(super) fn parameter(value: Value, from: &SqlType, to: &Type, settings: &Settings) -> Result<Datum> {
+    let value = datum(value, from, false)?;
+    if value.is_null() || from.pg_oid() == to.id.oid() {
+        return Ok(value);
+    }
+    Datum::parse(&value.try_to_text(settings)?, to, settings)
+}
+
+/// Converts a value of a stored row.
+pub(super) fn from_stored(value: Value, ty: &SqlType) -> Result<Datum> {
+    datum(value, ty, true)
+}
+
+fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
+    Ok(match (value, ty) {
+        (Value::Null, _) => Datum::Null,
+        (Value::Bool(value), _) => value.into(),
+        (Value::Int2(value), _) => value.into(),
+        (Value::Int4(value), _) => value.into(),
+        (Value::Int8(value), _) => value.into(),
+        (Value::Float4(value), _) => value.into(),
+        (Value::Float8(value), _) => value.into(),
+        (Value::Bytea(value), _) => value.into(),
+        (Value::Numeric(mut unscaled, mut scale), _) => {
+            // A column without a declared scale does not store the scale of each value.
+            while is_stored && *ty == SqlType::Numeric(None) && scale > 0 && unscaled % 10 == 0 {
+                (unscaled, scale) = (unscaled / 10, scale - 1);
+            }
+            match u16::try_from(scale) {
+                Ok(scale) => Numeric::from_scaled(unscaled, scale).into(),
+                Err(_) => Numeric::parse(&format!("{unscaled}e{}", scale.unsigned_abs()))?.into(),
+            }
+        }
+        (Value::Date(days), _) => Date::from_unix_days(days)?.into(),
+        (Value::Time(micros), _) => Time::from_micros(micros)?.into(),
+        (Value::Timestamp(micros) | Value::TimestampTz(micros), SqlType::Timestamp(_)) => {
+            Timestamp::try_from_unix_micros(micros)?.into()
+        }
+        (Value::Timestamp(micros) | Value::TimestampTz(micros), _) => TimestampTz::try_from_unix_micros(micros)?.into(),
+        (Value::Text(value), SqlType::Text | SqlType::Varchar(_)) => value.into(),
+        (Value::Text(value), _) => {
+            let ty = type_of(ty)?;
+            Datum::parse(&value, &ty, &Settings::default())?.with_modifier(&ty, false)?
+        }
+        (Value::Array(values), _) => {
+            let ty = element_type(ty);
+            let elements = values.into_iter().map(|value| datum(value, ty, is_stored)).collect::<Result<Vec<_>>>()?;
+            if elements.iter().any(|element| matches!(element, Datum::Array(_))) {
+                Array::stack(type_of(ty)?.id, &elements)?.into()
+            } else {
+                Array::from_elements(type_of(ty)?.id, elements).into()
+            }
+        }
+    })
+}
+
+/// Returns a value that is no array in its stored form, unless that would need its text format.
+fn plain_value(value: &Datum, ty: &SqlType) -> Option<Value> {
+    let timestamp = |micros: Option<i64>| micros.filter(|micros| text::TIMESTAMPS.contains(micros));
+    Some(match (value, ty) {
+        (Datum::Null, _) => Value::Null,
+        (Datum::Text(value), SqlType::Text | SqlType::Varchar(_)) => Value::Text(value.to_string()),
+        (Datum::Bpchar(value), SqlType::Char(_)) => Value::Text(value.trim_end_matches(' ').to_owned()),
+        (_, SqlType::Text) => return None,
+        (Datum::Bool(value), _) => Value::Bool(*value),
+        (Datum::Int2(value), _) => Value::Int2(*value),
+        (Datum::Int4(value), _) => Value::Int4(*value),
+        (Datum::Int8(value), _) => Value::Int8(*value),
+        (Datum::Oid(value), _) => Value::Int8(i64::from(*value)),
+        (Datum::Float4(value), _) => Value::Float4(*value),
+        (Datum::Float8(value), _) => Value::Float8(*value),
+        (Datum::Bytea(value), _) => Value::Bytea(value.to_vec()),
+        (Datum::Numeric(value), SqlType::Numeric(Some((precision, scale)))) => {
+            let digits = u16::try_from(*scale).ok().filter(|digits| value.scale() <= *digits)?;
+            Value::Numeric(value.to_scaled(digits).filter(|value| text::fits_precision(*value, *precision))?, *scale)
+        }
+        (Datum::Date(value), _) => {
+            Value::Date(value.to_unix_days().filter(|days| text::DATES.contains(&i64::from(*days)))?)
+        }
+        (Datum::Time(value), _) => Value::Time(value.micros()),
+        (Datum::Timestamp(value), _) => Value::Timestamp(timestamp(value.to_unix_micros())?),
+        (Datum::TimestampTz(value), _) => Value::TimestampTz(timestamp(value.to_unix_micros())?),
+        _ => return None,
+    })
+}
+
+/// Converts a value for a column of type `ty`.
+///
+/// # Errors
+/// The errors of the column's type for a value that it cannot hold, such as NaN.
+pub(super) fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
+    if let Datum::Array(array) = value {
+        if !matches!(array.dimensions(), [] | [atoll_sql::types::Dimension { lower: 1, .. }]) {
+            return Err(Error::unsupported("a column can only hold arrays with one dimension that starts at 1"));
+        }
+        let elements = array.elements().iter().map(|element| to_stored(element, element_type(ty)));
+        return elements.collect::<Result<_>>().map(Value::Array);
+    }
+    if let Some(value) = plain_value(value, ty) {
+        return Ok(value);
+    }
+    if let (Datum::Numeric(value), SqlType::Numeric(None)) = (value, ty)
+        && value.round(UNCONSTRAINED_SCALE.into())?.compare(value).is_ne()
+    {
+        return Err(assign::too_many_digits());
+    }
+    let text = value.try_to_text(&Settings::default())?;
+    if *ty == SqlType::Interval {
+        atoll_ports::rows::interval(&text)?;
+    }
+    assign::convert(Value::Text(text), &SqlType::Text, ty, &Zone::UTC)
+}
+
+/// Returns the value of a column of type `ty` that equals `value`, or `None` if the column cannot hold one.
+pub(super) fn equal_stored(value: &Datum, ty: &SqlType) -> Option<Value> {
+    match (value.get::<i64>().ok().filter(|_| !matches!(ty, SqlType::Numeric(_))), ty) {
+        (Some(integer), SqlType::Int2) => integer.try_into().ok().map(Value::Int2),
+        (Some(integer), SqlType::Int4) => integer.try_into().ok().map(Value::Int4),
+        (Some(integer), _) => Some(Value::Int8(integer)),
+        (None, _) => {
+            let stored = to_stored(value, ty).ok()?;
+            from_stored(stored.clone(), ty).and_then(|back| back.equals(value)).ok()?.then_some(stored)
+        }
+    }
+}
+
+/// Converts a value for a result column of type `ty`.
+pub(super) fn to_result(value: &Datum, ty: &SqlType, settings: &Settings) -> Result<Value> {
+    let as_text =
+        |value: &Datum| if value.is_null() { Ok(Value::Null) } else { value.try_to_text(settings).map(Value::Text) };
+    match (value, ty) {
+        (Datum::Array(array), SqlType::Array(element)) if array.dimensions().iter().all(|range| range.lower == 1) => {
+            let mut values = match array.elements().iter().map(|value| plain_value(value, element)).collect() {
+                Some(values) => values,
+                None => array.elements().iter().map(as_text).collect::<Result<Vec<_>>>()?,
+            };
+            for dimension in array.dimensions().iter().skip(1).rev() {
+                let length = usize::try_from(dimension.length).unwrap_or(1);
+                values = values.chunks(length).map(|part| Value::Array(part.to_vec())).collect();
+            }
+            Ok(Value::Array(values))
+        }
+        _ => plain_value(value, ty).map_or_else(|| as_text(value), Ok),
+    }
+}

@@ -1,0 +1,192 @@
+//! The conditions by which a scan can find its rows in an index.
+//!
+//! Invariant: every row that satisfies the conditions satisfies each of their bounds.
+
+use super::{Conversion, Expr, ExprKind, FunctionCall, Relation, Scan, Subquery, Table, Test};
+use crate::catalog::TypeId;
+
+/// A condition that compares a column with values that do not depend on the scanned row.
+#[derive(Debug)]
+pub struct Bound<'a> {
+    /// The index of the column in its table.
+    pub column: usize,
+    /// The comparison.
+    pub kind: BoundKind<'a>,
+}
+
+/// The comparison of a [`Bound`].
+#[derive(Debug)]
+pub enum BoundKind<'a> {
+    /// The Boolean column has this value.
+    Is(bool),
+    /// The column equals one of the values.
+    OneOf(Vec<&'a Expr>),
+    /// The column equals an element of the array.
+    InArray(&'a Expr),
+    /// The column equals the expression for a row of the uncorrelated subquery.
+    InSubquery(&'a Subquery, &'a Expr),
+    /// The column is greater than the value, or equal to it if the flag is true.
+    Above(&'a Expr, bool),
+    /// The column is less than the value, or equal to it if the flag is true.
+    Below(&'a Expr, bool),
+}
+
+impl<'a> BoundKind<'a> {
+    /// Returns the expressions that are evaluated once before the scan.
+    pub fn values(&self) -> &[&'a Expr] {
+        match self {
+            BoundKind::Is(_) | BoundKind::InSubquery(..) => &[],
+            BoundKind::OneOf(values) => values,
+            BoundKind::InArray(value) | BoundKind::Above(value, _) | BoundKind::Below(value, _) => {
+                std::slice::from_ref(value)
+            }
+        }
+    }
+}
+
+/// How much of a table a scan reads, from least to most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Reach {
+    /// At most one row for each value of a unique key.
+    Key,
+    /// The rows with given values in the first column of an index.
+    Prefix,
+    /// A range of an index.
+    Range,
+    /// All rows.
+    Table,
+}
+
+impl Reach {
+    /// Returns the least reach that an index of `table` allows.
+    pub fn of(table: &Table, bounds: &[Bound<'_>]) -> Reach {
+        let on = |column: usize| bounds.iter().filter(move |bound| bound.column == column);
+        let is_fixed = |column: &usize| {
+            on(*column).any(|bound| !matches!(bound.kind, BoundKind::Above(..) | BoundKind::Below(..)))
+        };
+        let reaches = table.indexes.iter().map(|index| match index.first() {
+            _ if index.iter().all(is_fixed) && table.unique_keys.iter().any(|key| key.columns == *index) => Reach::Key,
+            Some(first) if is_fixed(first) => Reach::Prefix,
+            Some(first) if on(*first).next().is_some() => Reach::Range,
+            _ => Reach::Table,
+        });
+        reaches.min().unwrap_or(Reach::Table)
+    }
+}
+
+/// Returns the bounds that the conditions put on a scan. `is_known` tells whether a value is available before the scan.
+pub fn bounds<'a>(scan: &Scan, conditions: &[&'a Expr], is_known: &mut dyn FnMut(&Expr) -> bool) -> Vec<Bound<'a>> {
+    let mut finder = Finder { scan, is_known };
+    conditions.iter().flat_map(|condition| condition.conjuncts()).filter_map(|part| finder.bound(part)).collect()
+}
+
+struct Finder<'f> {
+    scan: &'f Scan,
+    is_known: &'f mut dyn FnMut(&Expr) -> bool,
+}
+
+impl Finder<'_> {
+    fn bound<'a>(&mut self, condition: &'a Expr) -> Option<Bound<'a>> {
+        let (column, kind) = match &condition.kind {
+            ExprKind::Column(_) => (self.column(condition)?, BoundKind::Is(true)),
+            ExprKind::Test(Test::True, operand) => (self.column(operand)?, BoundKind::Is(true)),
+            ExprKind::Not(operand) | ExprKind::Test(Test::False, operand) => {
+                (self.column(operand)?, BoundKind::Is(false))
+            }
+            ExprKind::Call(call) => self.comparison(call, false)?,
+            // Later fields decide if the first ones are equal.
+            ExprKind::CompareRows(calls) => self.comparison(calls.first()?, true)?,
+            ExprKind::Any(call) if call.comparison() == Some("=") && self.is_value(&call.arguments[1]) => {
+                (self.column(&call.arguments[0])?, BoundKind::InArray(&call.arguments[1]))
+            }
+            ExprKind::Subquery(subquery) if (self.is_known)(condition) => {
+                let (outer, inner) = subquery.as_membership()?;
+                (self.column(outer)?, BoundKind::InSubquery(subquery, inner))
+            }
+            ExprKind::Or(alternatives) => self.alternatives(alternatives)?,
+            _ => return None,
+        };
+        Some(Bound { column, kind })
+    }
+
+    fn comparison<'a>(&mut self, call: &'a FunctionCall, inclusive: bool) -> Option<(usize, BoundKind<'a>)> {
+        let (operator, [left, right]) = (call.comparison()?, call.arguments.as_slice()) else { return None };
+        let (column, value, is_swapped) = match self.column(left) {
+            Some(column) => (column, right, false),
+            None => (self.column(right)?, left, true),
+        };
+        let inclusive = inclusive || operator.ends_with('=');
+        let kind = match operator {
+            "=" => BoundKind::OneOf(vec![value]),
+            _ if operator.starts_with('<') == is_swapped => BoundKind::Above(value, inclusive),
+            _ => BoundKind::Below(value, inclusive),
+        };
+        self.is_value(value).then_some((column, kind))
+    }
+
+    /// Combines equalities on the same column.
+    fn alternatives<'a>(&mut self, alternatives: &'a [Expr]) -> Option<(usize, BoundKind<'a>)> {
+        let (mut common, mut values) = (None, Vec::new());
+        for alternative in alternatives {
+            let ExprKind::Call(call) = &alternative.kind else { return None };
+            match self.comparison(call, false)? {
+                (column, BoundKind::OneOf(value)) if *common.get_or_insert(column) == column => values.extend(value),
+                _ => return None,
+            }
+        }
+        Some((common?, BoundKind::OneOf(values)))
+    }
+
+    fn column(&self, expr: &Expr) -> Option<usize> {
+        let column = match &expr.kind {
+            ExprKind::Convert(Conversion::Relabel, operand)
+                if (operand.ty.id, expr.ty.id) == (TypeId::VARCHAR, TypeId::TEXT) =>
+            {
+                operand.as_column()
+            }
+            _ => expr.as_column(),
+        }?;
+        self.scan.columns.iter().position(|own| *own == column)
+    }
+
+    /// Returns true if evaluating the expression before the scan gives the value that it has for each row.
+    fn is_value(&mut self, expr: &Expr) -> bool {
+        let scan = self.scan;
+        !expr.reads(|column| column == scan.row_id || scan.columns.contains(&column))
+            && !expr.is_volatile()
+            && (self.is_known)(expr)
+    }
+}
+
+/// Returns the scan and the conditions of a relation that has no other operators than filters.
+pub fn filtered_scan(mut relation: &Relation) -> Option<(&Scan, Vec<&Expr>)> {
+    let mut conditions = Vec::new();
+    while let Relation::Filter(input, condition) = relation {
+        conditions.push(condition);
+        relation = input;
+    }
+    match relation {
+        Relation::Scan(scan) => Some((scan, conditions)),
+        _ => None,
+    }
+}
+
+/// Returns all scans of a statement, including those in subqueries, each with the conditions that can bound it.
+pub fn scans(root: &Relation) -> Vec<(&Scan, Vec<&Expr>)> {
+    let (mut found, mut pending) = (Vec::new(), vec![(root, Vec::new())]);
+    while let Some((relation, mut conditions)) = pending.pop() {
+        relation.for_each_subquery(&mut |subquery| pending.push((&*subquery.relation, Vec::new())));
+        match relation {
+            Relation::Scan(scan) => found.push((&**scan, conditions)),
+            Relation::Filter(input, condition) => {
+                conditions.push(condition);
+                pending.push((input, conditions));
+            }
+            Relation::Join(join) if join.lookup || join.lateral => {
+                pending.extend([(&*join.left, Vec::new()), (&*join.right, vec![&join.condition])]);
+            }
+            _ => relation.for_each_input(&mut |input| pending.push((input, Vec::new()))),
+        }
+    }
+    found
+}

@@ -1,0 +1,131 @@
+//! The evaluator's access to stored rows, sequences and the session. These are the calls that may have to wait.
+
+use crate::algebra::{LockStrength, LockWait, Order, Table, UniqueKey};
+use crate::catalog::Function;
+use crate::types::Datum;
+use atoll_macros::dyn_async;
+use atoll_model::Result;
+use std::sync::Arc;
+
+/// Identifies a row within its table for the duration of a statement. The backend chooses the encoding.
+pub type RowId = Arc<[u8]>;
+
+/// A row of a table.
+#[derive(Clone, Debug)]
+pub struct StoredRow {
+    /// The identity. A scan returns it only if [`ScanRequest::identifies_rows`] is true.
+    pub id: Option<RowId>,
+    /// The values of the requested columns, or of all columns if the call has no such list.
+    pub values: Vec<Datum>,
+}
+
+/// The values that a column has in all rows that a scan is interested in. No value here is NULL.
+#[derive(Clone, Debug)]
+pub enum Restriction {
+    /// The column equals one of these values.
+    OneOf(Vec<Datum>),
+    /// The column is greater than the value, or equal to it if the flag is true.
+    Above(Datum, bool),
+    /// The column is less than the value, or equal to it if the flag is true.
+    Below(Datum, bool),
+}
+
+/// A request to read a table. The backend may ignore the restrictions, the order and the expected number of rows.
+#[derive(Debug)]
+pub struct ScanRequest<'r> {
+    /// The table.
+    pub table: &'r Table,
+    /// The indexes of the columns to return.
+    pub columns: &'r [usize],
+    /// True if each row must have its ID.
+    pub identifies_rows: bool,
+    /// Conditions by column index. A value has the column's type, except that integers can have another width.
+    pub restrictions: Vec<(usize, Restriction)>,
+    /// The columns by which the rows will be sorted.
+    pub order: Vec<(usize, Order)>,
+    /// The number of rows after which the evaluator is likely to stop.
+    pub expected_rows: Option<usize>,
+}
+
+/// A running scan.
+#[dyn_async]
+pub trait TableRows: Send {
+    /// Returns true if the rows arrive in the order of [`ScanRequest::order`].
+    fn is_ordered(&self) -> bool;
+
+    /// Returns further rows, or none at the end of the scan.
+    ///
+    /// # Errors
+    /// Those of the storage.
+    async fn next_rows(&mut self) -> Result<Vec<StoredRow>>;
+}
+
+/// The size of a table.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TableSize {
+    /// The number of rows.
+    pub rows: u64,
+    /// The size of the stored rows.
+    pub bytes: u64,
+}
+
+/// A request to lock a row.
+#[derive(Clone, Copy, Debug)]
+pub struct LockRequest {
+    /// The strength.
+    pub strength: LockStrength,
+    /// What happens if another transaction holds a conflicting lock.
+    pub wait: LockWait,
+    /// True if the evaluator can handle [`Locked::Changed`]. Otherwise the backend must fail for a changed row.
+    pub accepts_change: bool,
+}
+
+/// The result of locking a row.
+#[derive(Debug)]
+pub enum Locked {
+    /// The row is locked, and is as the statement has read it.
+    Unchanged,
+    /// The row is locked, and another transaction has given its columns these values.
+    Changed(Vec<Datum>),
+    /// The row is not part of the result.
+    Skipped,
+}
+
+/// The database as one statement sees it.
+///
+/// The evaluator checks NOT NULL and CHECK constraints. The backend checks unique and foreign keys, which it may do
+/// after the statement.
+#[dyn_async]
+#[allow(clippy::missing_errors_doc, reason = "the errors depend on the implementation")]
+pub trait Backend: Send {
+    /// Announces a table that the statement may scan. A statement with several scans announces all before the first.
+    fn announce(&mut self, table: &Table, restrictions: &[(usize, Restriction)]) -> Result<()>;
+
+    /// Returns the approximate size of a table.
+    fn size(&self, table: &Table) -> TableSize;
+
+    /// Starts to read the rows that the table had at the start of the statement.
+    fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>>;
+
+    /// Returns the current row that equals `values` in the columns of `key`, including rows that this statement wrote.
+    async fn find_conflict(&mut self, table: &Table, key: &UniqueKey, values: &[Datum]) -> Result<Option<StoredRow>>;
+
+    /// Adds a row.
+    fn insert(&mut self, table: &Table, values: Vec<Datum>) -> Result<RowId>;
+
+    /// Replaces a row. Only the columns in `assigned` can have new values.
+    fn update(&mut self, table: &Table, id: &RowId, values: Vec<Datum>, assigned: &[usize]) -> Result<()>;
+
+    /// Removes a row.
+    fn delete(&mut self, table: &Table, id: &RowId) -> Result<()>;
+
+    /// Locks a row.
+    async fn lock(&mut self, table: &Table, id: &RowId, request: LockRequest) -> Result<Locked>;
+
+    /// Returns the next value for an identity column.
+    async fn next_identity(&mut self, sequence: u32) -> Result<i64>;
+
+    /// Runs a function that has no entry in the [registry](crate::functions::lookup) because it needs the catalog or
+    /// the session, such as `nextval` or `current_setting`.
+    async fn call_session_function(&mut self, function: &Function, arguments: &[Datum]) -> Result<Datum>;
+}

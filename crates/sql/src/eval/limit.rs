@@ -1,0 +1,59 @@
+//! OFFSET and LIMIT.
+
+use super::cursor::{Cursor, Operator};
+use super::expression::evaluate;
+use super::machine::Machine;
+use super::operators::{self, Hints};
+use crate::algebra::{ColumnId, Expr, Limit, Relation};
+use atoll_macros::dyn_async;
+use atoll_model::{Error, ErrorKind, Result};
+
+pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, limit: &'a Limit) -> Result<Cursor<'a>> {
+    let skipped = count(m, limit.offset.as_ref(), ErrorKind::InvalidOffset, "OFFSET").await?.unwrap_or(0);
+    let remaining = count(m, limit.count.as_ref(), ErrorKind::InvalidLimit, "LIMIT").await?;
+    let expected_rows = remaining.map(|remaining| remaining.saturating_add(skipped));
+    let input = operators::lazy(input, Hints { expected_rows, is_exact: limit.ties.is_empty(), ..Hints::default() });
+    let remaining = remaining.unwrap_or(usize::MAX);
+    Ok(Cursor::new(Limited { input, skipped, remaining, ties: &limit.ties, last_key: None }))
+}
+
+async fn count<'a>(
+    m: &mut Machine<'a>,
+    expr: Option<&'a Expr>,
+    kind: ErrorKind,
+    clause: &str,
+) -> Result<Option<usize>> {
+    let Some(expr) = expr else { return Ok(None) };
+    match evaluate(m, expr).await?.get::<Option<i64>>()? {
+        Some(..0) => Err(Error::new(kind, format!("{clause} must not be negative"))),
+        count => Ok(count.map(|count| usize::try_from(count).unwrap_or(usize::MAX))),
+    }
+}
+
+struct Limited<'a> {
+    input: Cursor<'a>,
+    skipped: usize,
+    remaining: usize,
+    ties: &'a [ColumnId],
+    /// For WITH TIES, the key of the last row within the limit.
+    last_key: Option<Vec<u8>>,
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for Limited<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        if self.remaining == 0 {
+            let found = self.last_key.is_some() && self.input.advance(m).await?;
+            return Ok(found && self.last_key == Some(m.key(self.ties)?));
+        }
+        while self.skipped > 0 && self.input.advance(m).await? {
+            self.skipped -= 1;
+        }
+        let found = self.input.advance(m).await?;
+        self.remaining -= 1;
+        if found && self.remaining == 0 && !self.ties.is_empty() {
+            self.last_key = Some(m.key(self.ties)?);
+        }
+        Ok(found)
+    }
+}

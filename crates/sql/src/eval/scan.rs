@@ -1,0 +1,122 @@
+//! Table scans, and the restrictions that let the backend skip rows.
+//!
+//! Invariant: a restriction follows from a condition that is still evaluated for each row.
+
+use super::backend::{Restriction, ScanRequest, StoredRow, TableRows};
+use super::cursor::{Cursor, Operator};
+use super::expression::evaluate;
+use super::machine::Machine;
+use super::operators::Hints;
+use super::{scalar, subquery};
+use crate::algebra::{self, BoundKind, ColumnId, Expr, Relation, Sample, Scan};
+use crate::types::Datum;
+use atoll_macros::dyn_async;
+use atoll_model::{Error, ErrorKind, Result};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'a>) -> Result<Cursor<'a>> {
+    let mut restrictions = Vec::new();
+    for bound in algebra::bounds(scan, &hints.conditions, &mut |_| true) {
+        let restriction = match &bound.kind {
+            BoundKind::InSubquery(subquery, value) => Some(one_of(subquery::values(m, subquery, value).await?)),
+            kind if kind.values().iter().any(|value| value.may_wait()) => {
+                let mut values = Vec::new();
+                for value in kind.values() {
+                    values.push(evaluate(m, value).await?);
+                }
+                Some(restriction(kind, values))
+            }
+            kind => try_restriction(m, kind),
+        };
+        restrictions.extend(restriction.map(|restriction| (bound.column, restriction)));
+    }
+    let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
+    let order: Option<Vec<_>> = hints.order.iter().map(|(column, order)| Some((index_of(column)?, *order))).collect();
+    let (expected_rows, order) = (hints.expected_rows.filter(|_| order.is_some()), order.unwrap_or_default());
+    let has_order = !order.is_empty();
+    let (table, columns, identifies_rows) = (&*scan.table, scan.read.as_slice(), scan.identifies_rows);
+    let rows = m.backend.scan(ScanRequest { table, columns, identifies_rows, restrictions, order, expected_rows })?;
+    let is_ordered = has_order && rows.is_ordered();
+    let cursor = Cursor::new(Scanned { scan, rows, batch: Vec::new().into_iter() }).ordered(is_ordered);
+    match &scan.sample {
+        Some(sample) => sampled(m, cursor, sample, scan.row_id).await,
+        None => Ok(cursor),
+    }
+}
+
+/// Announces the scans of a statement that has several, with the restrictions that are known at its start.
+pub(super) fn announce<'a>(m: &mut Machine<'a>, root: &'a Relation) -> Result<()> {
+    let scans = algebra::scans(root);
+    for (scan, conditions) in scans.iter().filter(|_| scans.len() > 1) {
+        let bounds = algebra::bounds(scan, conditions, &mut Expr::is_constant);
+        let restrictions = bounds.iter().filter_map(|bound| Some((bound.column, try_restriction(m, &bound.kind)?)));
+        let restrictions: Vec<_> = restrictions.collect();
+        m.backend.announce(&scan.table, &restrictions)?;
+    }
+    Ok(())
+}
+
+/// Evaluates a bound that does not wait. An error is left to the condition, because another one may guard against it.
+fn try_restriction<'a>(m: &mut Machine<'a>, kind: &BoundKind<'a>) -> Option<Restriction> {
+    let values = kind.values().iter().map(|value| scalar::evaluate(m, value).ok()).collect::<Option<_>>()?;
+    Some(restriction(kind, values))
+}
+
+fn restriction(kind: &BoundKind<'_>, mut values: Vec<Datum>) -> Restriction {
+    match (kind, values.first()) {
+        (BoundKind::Is(value), _) => Restriction::OneOf(vec![Datum::Bool(*value)]),
+        (BoundKind::InArray(_), Some(Datum::Array(array))) => one_of(array.elements().to_vec()),
+        (BoundKind::Above(_, inclusive), Some(value)) if !value.is_null() => {
+            Restriction::Above(values.remove(0), *inclusive)
+        }
+        (BoundKind::Below(_, inclusive), Some(value)) if !value.is_null() => {
+            Restriction::Below(values.remove(0), *inclusive)
+        }
+        _ => one_of(values),
+    }
+}
+
+fn one_of(mut values: Vec<Datum>) -> Restriction {
+    values.retain(|value| !value.is_null());
+    Restriction::OneOf(values)
+}
+
+struct Scanned<'a> {
+    scan: &'a Scan,
+    rows: Box<dyn TableRows>,
+    batch: std::vec::IntoIter<StoredRow>,
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for Scanned<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        if self.batch.len() == 0 {
+            self.batch = self.rows.next_rows().await?.into_iter();
+        }
+        let Some(row) = self.batch.next() else { return Ok(false) };
+        self.scan.read.iter().zip(row.values).for_each(|(index, value)| m.set(self.scan.columns[*index], value));
+        m.set(self.scan.row_id, row.id.map_or(Datum::Null, Datum::Bytea));
+        Ok(true)
+    }
+}
+
+/// Keeps a row if a hash of the seed and its ID is small enough, so the same seed chooses the same rows.
+async fn sampled<'a>(m: &mut Machine<'a>, rows: Cursor<'a>, sample: &'a Sample, id: ColumnId) -> Result<Cursor<'a>> {
+    let percent = evaluate(m, &sample.percent).await?.get::<Option<f64>>()?;
+    let percent = percent
+        .filter(|percent| (0.0..=100.0).contains(percent))
+        .ok_or_else(|| Error::new(ErrorKind::InvalidSampleArgument, "sample percentage must be between 0 and 100"))?;
+    let seed = match &sample.seed {
+        Some(seed) => evaluate(m, seed)
+            .await?
+            .get::<Option<f64>>()?
+            .ok_or_else(|| Error::new(ErrorKind::InvalidSampleSeed, "TABLESAMPLE REPEATABLE parameter cannot be null"))?
+            .to_bits(),
+        None => m.environment.random(),
+    };
+    Ok(rows.filter(move |m| {
+        let mut hasher = DefaultHasher::new();
+        (seed, m.row_id(id)).hash(&mut hasher);
+        Ok(f64::from(hasher.finish() as u32) < percent / 100.0 * 2_f64.powi(32))
+    }))
+}

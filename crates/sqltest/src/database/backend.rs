@@ -1,0 +1,137 @@
+//! The database as one statement sees it.
+//!
+//! Invariants:
+//! - Scans read the catalog, which the statement does not change. Writes go to a copy of the table's heap.
+//! - A scan follows every hint of its request exactly, so that a wrong hint changes the result.
+
+use super::functions;
+use super::heap::{self, Heap};
+use super::scope::Scope;
+use atoll_macros::dyn_async;
+use atoll_model::Result;
+use atoll_sql::algebra::{Order, Table, UniqueKey};
+use atoll_sql::catalog::Function;
+use atoll_sql::eval::{Backend, LockRequest, Locked, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize};
+use atoll_sql::functions::Environment;
+use atoll_sql::types::Datum;
+use std::cmp::Ordering;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+
+pub(super) struct StatementBackend<'a> {
+    scope: &'a Scope<'a>,
+    changed: HashMap<u32, Heap>,
+}
+
+impl<'a> StatementBackend<'a> {
+    pub fn new(scope: &'a Scope<'a>) -> Self {
+        StatementBackend { scope, changed: HashMap::new() }
+    }
+
+    /// Returns the new rows of each table that the statement has written to, by object ID.
+    pub fn into_changes(self) -> HashMap<u32, Heap> {
+        self.changed
+    }
+
+    fn current_rows(&mut self, table: &Table) -> Result<&mut Heap> {
+        Ok(match self.changed.entry(table.oid) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(Heap::clone(self.scope.catalog.get(table.oid)?.table()?.1)),
+        })
+    }
+}
+
+#[dyn_async]
+impl Backend for StatementBackend<'_> {
+    fn announce(&mut self, _: &Table, _: &[(usize, Restriction)]) -> Result<()> {
+        Ok(())
+    }
+
+    fn size(&self, _: &Table) -> TableSize {
+        TableSize::default()
+    }
+
+    fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>> {
+        let (_, heap) = self.scope.catalog.get(request.table.oid)?.table()?;
+        let is_wanted = |row: &&heap::Row| request.restrictions.iter().all(|(at, kind)| admits(kind, &row.values[*at]));
+        let mut rows: Vec<_> = heap.rows().filter(is_wanted).collect();
+        let is_ordered = request.order.iter().all(|(at, _)| request.table.columns[*at].ty.id.element().is_none());
+        if is_ordered {
+            rows.sort_by(|a, b| {
+                let orderings = request.order.iter().map(|(at, order)| compare(&a.values[*at], &b.values[*at], *order));
+                orderings.fold(Ordering::Equal, Ordering::then)
+            });
+        }
+        let rows = rows.iter().map(|row| StoredRow {
+            id: request.identifies_rows.then(|| row.id.clone()),
+            values: request.columns.iter().map(|column| row.values[*column].clone()).collect(),
+        });
+        Ok(Box::new(Rows { rows: rows.collect(), is_ordered }))
+    }
+
+    async fn find_conflict(&mut self, table: &Table, key: &UniqueKey, values: &[Datum]) -> Result<Option<StoredRow>> {
+        let row = self.current_rows(table)?.find(key, values)?;
+        Ok(row.map(|row| StoredRow { id: Some(row.id.clone()), values: row.values.to_vec() }))
+    }
+
+    fn insert(&mut self, table: &Table, values: Vec<Datum>) -> Result<RowId> {
+        let settings = self.scope.settings();
+        self.current_rows(table)?.insert(table, values, settings)
+    }
+
+    fn update(&mut self, table: &Table, id: &RowId, values: Vec<Datum>, _: &[usize]) -> Result<()> {
+        let settings = self.scope.settings();
+        self.current_rows(table)?.update(table, id, values, settings)
+    }
+
+    fn delete(&mut self, table: &Table, id: &RowId) -> Result<()> {
+        self.current_rows(table)?.delete(table, id)
+    }
+
+    /// No other session can hold a lock.
+    async fn lock(&mut self, _: &Table, _: &RowId, _: LockRequest) -> Result<Locked> {
+        Ok(Locked::Unchanged)
+    }
+
+    async fn next_identity(&mut self, sequence: u32) -> Result<i64> {
+        functions::advance(self.scope, sequence)
+    }
+
+    async fn call_session_function(&mut self, function: &Function, arguments: &[Datum]) -> Result<Datum> {
+        functions::call(self.scope, function, arguments)
+    }
+}
+
+fn admits(restriction: &Restriction, value: &Datum) -> bool {
+    let order = |bound| compare(value, bound, Order::default());
+    match restriction {
+        _ if value.is_null() => false,
+        Restriction::OneOf(values) => values.iter().any(|bound| order(bound).is_eq()),
+        Restriction::Above(bound, inclusive) => order(bound).is_gt() || (*inclusive && order(bound).is_eq()),
+        Restriction::Below(bound, inclusive) => order(bound).is_lt() || (*inclusive && order(bound).is_eq()),
+    }
+}
+
+fn compare(a: &Datum, b: &Datum, order: Order) -> Ordering {
+    let (ordering, is_reversed) = match (a.is_null(), b.is_null()) {
+        (false, false) => (a.compare(b).expect("the values of a column are comparable"), order.descending),
+        (a, b) => (a.cmp(&b), order.nulls_first),
+    };
+    if is_reversed { ordering.reverse() } else { ordering }
+}
+
+struct Rows {
+    rows: Vec<StoredRow>,
+    is_ordered: bool,
+}
+
+#[dyn_async]
+impl TableRows for Rows {
+    fn is_ordered(&self) -> bool {
+        self.is_ordered
+    }
+
+    async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
+        Ok(std::mem::take(&mut self.rows))
+    }
+}
