@@ -36,7 +36,7 @@ pub(crate) fn is_unsupported_oid(oid: u32) -> bool {
 enum Scale {
     /// The scale that an unconstrained `numeric` column stores.
     Stored,
-    /// The scale needed to preserve all digits.
+    /// The value's own scale, which preserves all digits.
     Exact,
 }
 
@@ -180,7 +180,7 @@ fn decode_numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: S
     let digits = usize::try_from(fields.i16()?).map_err(|_| invalid_binary(ty))?;
     let weight = i32::from(fields.i16()?);
     let sign = fields.i16()?;
-    let _display_scale = fields.i16()?;
+    let display_scale = fields.i16()?;
     match sign {
         0 | 0x4000 => {}
         // NaN, +Infinity, -Infinity.
@@ -207,7 +207,7 @@ fn decode_numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: S
     }
     literal.push_str(&format!("e{}", (weight - digits as i32 + 1) * 4));
     match (limits, scale) {
-        (None, Scale::Exact) => text::parse_numeric_exact(&literal),
+        (None, Scale::Exact) => Ok(text::with_scale(text::parse_numeric_exact(&literal)?, display_scale.into())),
         _ => text::parse_numeric(&literal, limits),
     }
 }

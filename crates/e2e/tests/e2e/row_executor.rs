@@ -426,6 +426,30 @@ fn parameters_get_their_types_from_operators() {
 }
 
 #[test]
+fn numeric_parameters_keep_their_scale() {
+    const NUMERIC: u32 = 1700;
+    const UPDATE: &str = "UPDATE prices SET label = $1::numeric WHERE id = 1 RETURNING label || ' ' || amount + $1";
+    on_both_servers(|server| {
+        let mut client = connect(server);
+        run(&mut client, "CREATE TABLE prices (id int PRIMARY KEY, amount numeric(12,2), label varchar(8))");
+        run(&mut client, "INSERT INTO prices VALUES (1, 10, '')");
+        run(&mut client, &format!("PREPARE relabel (numeric) AS {UPDATE}"));
+        for (parameter, expected) in [("42", "42 52.00"), ("1.25", "1.25 11.25"), ("-1.500", "-1.500 8.500")] {
+            assert_eq!(client.execute(UPDATE, &[Some(parameter)]).expect(parameter).scalar(), Some(expected));
+            let reply = client.query(&format!("EXECUTE relabel ({parameter})")).expect(parameter);
+            assert_eq!(reply.scalar(), Some(expected));
+        }
+
+        // The fields are the number of digits, the weight, the sign, the scale and the digits of 1.500.
+        let binary = [2_u16, 0, 0, 3, 1, 5000].map(u16::to_be_bytes).concat();
+        let reply = client.execute_typed(UPDATE, &[NUMERIC], true, &[Some(&binary)]).expect("binary parameter");
+        assert_eq!(reply.scalar(), Some("1.500 11.500"));
+        let reply = client.execute("SELECT $1::numeric[]::text", &[Some("{1.0,NULL,2}")]).expect("array parameter");
+        assert_eq!(reply.scalar(), Some("{1.0,NULL,2}"));
+    });
+}
+
+#[test]
 fn prepared_statements_follow_schema_changes() {
     on_both_servers(|server| {
         let (mut client, mut admin) = (connect(server), connect(server));

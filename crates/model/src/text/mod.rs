@@ -27,7 +27,9 @@ pub use interval::{Interval, parse_interval, write_interval};
 pub use json::{JsonParts, check_json, json_parts, normalise_jsonb};
 pub use jsonb::{Json, Key as JsonKey};
 pub use number::{parse_f32, parse_f64, parse_i16, parse_i32, parse_i64, write_f32, write_f64, write_int};
-pub use numeric::{fits_precision, parse_numeric, parse_numeric_exact, rescale, write_numeric};
+pub use numeric::{
+    fits_precision, parse_numeric, parse_numeric_as_written, parse_numeric_exact, rescale, with_scale, write_numeric,
+};
 
 use crate::{Error, ErrorKind, Result, SqlType, Value, Zone, round_time, round_timestamp};
 
@@ -95,13 +97,13 @@ pub fn parse_in(ty: &SqlType, text: &str, zone: &Zone) -> Result<Value> {
     })
 }
 
-/// Like [`parse_in`], for a statement parameter. A `numeric` without a declared scale keeps all its digits, because
-/// rounding depends on where the parameter is used.
+/// Like [`parse_in`], for a statement parameter. A `numeric` without a declared scale keeps all its digits and its
+/// own scale, because rounding depends on where the parameter is used.
 ///
 /// # Errors
 /// As [`parse`].
 pub fn parse_parameter(ty: &SqlType, text: &str, zone: &Zone) -> Result<Value> {
-    let exact = |text: &str| parse_numeric_exact(text).map(|(unscaled, scale)| Value::Numeric(unscaled, scale));
+    let exact = |text: &str| parse_numeric_as_written(text).map(|(unscaled, scale)| Value::Numeric(unscaled, scale));
     match ty {
         SqlType::Numeric(None) => exact(text),
         SqlType::Array(item) if **item == SqlType::Numeric(None) => {

@@ -116,6 +116,26 @@ pub fn parse_numeric_exact(text: &str) -> Result<(i128, i8)> {
     Ok((unscaled, scale))
 }
 
+/// Like [`parse_numeric_exact`], with the scale that the text has, as far as 38 digits allow. `1.50` has the scale 2.
+///
+/// # Errors
+/// As [`parse_numeric`].
+pub fn parse_numeric_as_written(text: &str) -> Result<(i128, i8)> {
+    let exact = parse_numeric_exact(text)?;
+    let (mantissa, exponent) = text.trim_ascii().split_once(['e', 'E']).unwrap_or((text.trim_ascii(), "0"));
+    let digits = mantissa.split_once('.').map_or(0, |(_, fraction)| fraction.len() as i64);
+    Ok(with_scale(exact, digits.saturating_sub(exponent.parse().unwrap_or(0))))
+}
+
+/// Adds or removes trailing zeros to give a number the scale `wanted`. Returns the number unchanged if that would lose
+/// digits or need more than 38.
+pub fn with_scale((unscaled, scale): (i128, i8), wanted: i64) -> (i128, i8) {
+    let wanted = wanted.clamp(0, MAX_DIGITS.into()) as i8;
+    rescale(unscaled, scale, wanted)
+        .filter(|scaled| fits_precision(*scaled, MAX_DIGITS as u8) && rescale(*scaled, wanted, scale) == Some(unscaled))
+        .map_or((unscaled, scale), |scaled| (scaled, wanted))
+}
+
 fn overflow(limits: Option<(u8, i8)>) -> Error {
     let error = Error::new(ErrorKind::NumericOutOfRange, "numeric field overflow");
     match limits {
@@ -252,6 +272,23 @@ mod tests {
         ] {
             assert_eq!(numeric(text, limits), Err(expected), "{text}");
         }
+    }
+
+    #[test]
+    fn numerics_keep_the_written_scale() {
+        let large = format!("1{}.000", "0".repeat(36));
+        for (text, expected) in [
+            ("42", (42, 0)),
+            (" -1.50 ", (-150, 2)),
+            ("0.000", (0, 3)),
+            ("1.20e-3", (120, 5)),
+            ("1.5E+3", (1500, 0)),
+            ("1.000000000000", (10i128.pow(12), 12)),
+            (large.as_str(), (10i128.pow(37), 1)),
+        ] {
+            assert_eq!(parse_numeric_as_written(text).ok(), Some(expected), "{text}");
+        }
+        assert_eq!(with_scale((125, 2), 1), (125, 2));
     }
 
     #[test]

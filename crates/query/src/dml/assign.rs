@@ -39,9 +39,19 @@ pub(crate) fn convert_parameter(value: Value, from: &SqlType, to: &SqlType, zone
             .collect::<Result<_>>()
             .map(Value::Array),
         (SqlType::Array(_), _, Value::Text(input)) => text::parse_parameter(to, &input, zone),
+        // A literal has its own scale. The planner pads a computed number.
+        (SqlType::Numeric(None), SqlType::Numeric(None), value @ Value::Numeric(_, scale))
+            if scale != UNCONSTRAINED_SCALE =>
+        {
+            Ok(value)
+        }
         (SqlType::Numeric(None), _, value @ (Value::Text(_) | Value::Numeric(..))) => {
             text::parse_parameter(to, &text::to_text(from, &value), zone)
         }
+        (SqlType::Numeric(None), _, value) if !value.is_null() => {
+            text::parse_parameter(to, &text::to_text(to, &convert(value, from, to, zone)?), zone)
+        }
+
         (_, _, value) => convert(value, from, to, zone),
     }
 }

@@ -13,6 +13,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
+use std::borrow::Cow;
 use std::ops::ControlFlow;
 
 /// Replaces every `$n` in a syntax tree.
@@ -78,6 +79,24 @@ pub(crate) fn alternatives(expr: &mut Expr) -> Vec<&mut Expr> {
         }
         _ => vec![],
     }
+}
+
+/// Gives `numeric` parameters, which have the scale that the client sent, the planner's fixed scale where it is exact.
+pub(crate) fn with_fixed_scale<'a>(types: &[SqlType], values: impl Into<Cow<'a, [Value]>>) -> Cow<'a, [Value]> {
+    fn adjust(ty: &SqlType, value: &mut Value) {
+        match (ty, value) {
+            (SqlType::Numeric(None), Value::Numeric(unscaled, scale)) => {
+                (*unscaled, *scale) = text::with_scale((*unscaled, *scale), UNCONSTRAINED_SCALE.into());
+            }
+            (SqlType::Array(item), Value::Array(items)) => items.iter_mut().for_each(|value| adjust(item, value)),
+            _ => {}
+        }
+    }
+    let mut values = values.into();
+    if exceed_scale(types, &values) {
+        types.iter().zip(values.to_mut()).for_each(|(ty, value)| adjust(ty, value));
+    }
+    values
 }
 
 /// Whether a `numeric` parameter has digits that its type's fixed scale cannot represent. A cached plan would round

@@ -9,6 +9,7 @@ pub(crate) mod in_lists;
 mod introspect;
 pub(crate) mod origins;
 pub mod parse;
+mod reals;
 pub mod rewrite;
 pub(crate) mod unknown;
 pub(crate) mod uuids;

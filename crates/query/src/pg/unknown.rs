@@ -141,7 +141,9 @@ impl AnalyzerRule for UnknownLiterals {
             expressions::map(node, |expr| {
                 let mut rewritten = expr.transform_up(|e| match e {
                     Expr::Cast(cast) if !is_values => Ok(super::casts::with_own_scale(cast, &schema)),
-                    e => typed(e, &schema)?.transform_data(|e| by_keys(e, &schema)),
+                    e => typed(e, &schema)?
+                        .transform_data(|e| by_keys(e, &schema))?
+                        .transform_data(|e| Ok(super::reals::widen_comparison(e, &schema))),
                 })?;
                 // Some are not ordered like what carries them.
                 let ty = sql_type(&rewritten.data, &schema).filter(|_| sorts);

@@ -32,6 +32,9 @@ pub(super) fn is_preferred(plan: &RowPlan) -> bool {
     {
         return true;
     }
+    if plan.any_expr(depends_on_padding) {
+        return true;
+    }
     if generated_rows(&operators).is_none_or(|rows| rows > MAX_GENERATED_ROWS) {
         return false;
     }
@@ -58,6 +61,24 @@ fn is_wrong_in_planner(aggregate: &Aggregate) -> bool {
     let calls = || aggregate.calls.iter().map(|(_, call)| call);
     calls().filter(|call| call.distinct && !call.order_by.is_empty()).count() > 1
         || calls().any(|call| call.call.function.name == "string_agg" && call.ty.id == TypeId::BYTEA)
+}
+
+/// Returns true for a comparison whose result depends on the padding of `char(n)`, which the planner does not model.
+fn depends_on_padding(expr: &Expr) -> bool {
+    let (ExprKind::Call(call) | ExprKind::Distinct(call)) = &expr.kind else { return false };
+    let is_varchar = |expr: &Expr| matches!(&expr.kind, ExprKind::Convert(_, from) if from.ty.id == TypeId::VARCHAR);
+    // Padding cannot match a part of a pattern such as `ab%`.
+    let ignores_padding = |pattern: &Expr| {
+        matches!(&pattern.kind, ExprKind::Constant(Datum::Text(text))
+            if call.function.name.ends_with("like") && text.ends_with('%') && !text.contains([' ', '_', '\\']))
+    };
+    match *call.argument_types {
+        [TypeId::BPCHAR, TypeId::BPCHAR] => call.arguments.iter().any(is_varchar),
+        [TypeId::BPCHAR, TypeId::TEXT] => {
+            call.function.name.starts_with("bpchar") && !ignores_padding(&call.arguments[1])
+        }
+        _ => false,
+    }
 }
 
 /// Returns the number of index lookups for a bound, or `None` if that depends on data.

@@ -191,7 +191,7 @@ impl SqlSession {
             state: self.state(&catalog, false)?,
             state_with_hidden_columns: self.state(&catalog, true)?,
             param_types: bound.param_types.clone(),
-            params: params.into(),
+            params: dml::params::with_fixed_scale(&bound.param_types, params).into(),
             canceller: self.canceller.clone(),
             sequences: self.sequences.clone(),
             allows_repeated_upserts: false,

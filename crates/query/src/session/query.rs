@@ -37,6 +37,7 @@ impl SqlSession {
         if bound.has_locking_clause || bound.materializes_ctes {
             return Box::pin(run_with_materialization(self.context(txn, bound, params)?, bound, prepared)).await;
         }
+        let params = dml::params::with_fixed_scale(&bound.param_types, params).into_owned();
         let optimized = match bound.cached_plan(&txn.catalog()).filter(|optimized| optimized.is_compiled()) {
             Some(optimized) => optimized,
             None => Box::pin(bound.optimize(&self.context(txn, bound, vec![])?)).await?,

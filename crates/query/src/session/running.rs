@@ -7,7 +7,7 @@ use super::SqlSession;
 use super::bound::{Bound, Kind};
 use super::constants::Instance;
 use super::operands;
-use crate::dml::params::exceed_scale;
+use crate::dml::params::{exceed_scale, with_fixed_scale};
 use crate::keyed;
 use crate::pg::parse::Statement;
 use atoll_model::{Error, ErrorKind, Outcome, Result, Value};
@@ -156,17 +156,20 @@ impl SqlSession {
         params: &[Value],
     ) -> Result<Execution> {
         match &bound.kind {
-            Kind::Keyed(plan) if exceed_scale(&bound.param_types, params) => {
-                if plan.is_read_only() {
+            Kind::Keyed(plan) => {
+                let fixed = with_fixed_scale(&bound.param_types, params);
+                if !exceed_scale(&bound.param_types, &fixed) {
+                    match keyed::run(plan, txn, &bound.param_types, &fixed, &bound.identity.zone).await? {
+                        Some(result) => Ok(result),
+                        None => Box::pin(self.rebind_and_run(txn, bound, prepared, params)).await,
+                    }
+                } else if plan.is_read_only() {
                     Box::pin(self.query(txn, bound, prepared, params.to_vec())).await
                 } else {
                     Box::pin(self.execute_dml(txn, bound, prepared, params.to_vec())).await
                 }
             }
-            Kind::Keyed(plan) => match keyed::run(plan, txn, &bound.param_types, params, &bound.identity.zone).await? {
-                Some(result) => Ok(result),
-                None => Box::pin(self.rebind_and_run(txn, bound, prepared, params)).await,
-            },
+
             Kind::Query | Kind::Dml => Box::pin(self.run_planned(txn, bound, prepared, params)).await,
             Kind::Rows(plan) => Box::pin(self.run_rows(txn, plan, prepared, params)).await,
             Kind::Explain => Box::pin(self.explain_any(txn, bound, prepared, params)).await,
@@ -187,7 +190,8 @@ impl SqlSession {
         let bound = self.rebind(txn, prepared, bound).await?;
         match &bound.kind {
             Kind::Keyed(plan) => {
-                keyed::run(plan, txn, &bound.param_types, params, &bound.identity.zone).await?.ok_or_else(|| {
+                let params = with_fixed_scale(&bound.param_types, params);
+                keyed::run(plan, txn, &bound.param_types, &params, &bound.identity.zone).await?.ok_or_else(|| {
                     Error::new(
                         ErrorKind::SerializationFailure,
                         "could not complete statement due to repeated concurrent changes of the table definition",
