@@ -51,7 +51,6 @@ pub(crate) fn convert_parameter(value: Value, from: &SqlType, to: &SqlType, zone
         (SqlType::Numeric(None), _, value) if !value.is_null() => {
             text::parse_parameter(to, &text::to_text(to, &convert(value, from, to, zone)?), zone)
         }
-
         (_, _, value) => convert(value, from, to, zone),
     }
 }

@@ -55,7 +55,7 @@ mod workspace;
 pub(crate) use access::AccessPath;
 pub(crate) use advice::FilterColumns;
 pub(crate) use apply::{ARRAY as ARRAY_FUNCTION, NAME as APPLY_FUNCTION};
-pub(crate) use catalog::{PUBLIC, with_row_override};
+pub(crate) use catalog::{DATABASE, PUBLIC, with_row_override};
 pub(crate) use complexity::check as check_complexity;
 pub(crate) use dependencies::check as check_dependencies;
 pub(crate) use engine::Engine;

@@ -1,8 +1,8 @@
 //! The built-in functions that need the catalog or the session.
 
 use super::plan::RowPlan;
-use super::schema::{DATABASE, PUBLIC};
-use crate::pg::{self, AdvisoryCall, AdvisoryScope, SessionAccess};
+use crate::pg::{self, AdvisoryCall, SessionAccess};
+use crate::read::{DATABASE, PUBLIC};
 use atoll_model::{Error, ErrorKind, NamedObject, RelationId, Result, Sequence};
 use atoll_ports::advisory::AdvisoryKey;
 use atoll_sql::catalog::Function;
@@ -77,13 +77,7 @@ fn advisory_call(name: &str, arguments: &[Datum]) -> Result<AdvisoryCall> {
         [first, second] => AdvisoryKey::Two(first.get()?, second.get()?),
         _ => return Ok(AdvisoryCall::UnlockAll),
     };
-    let scope = if name.contains("_xact_") { AdvisoryScope::Transaction } else { AdvisoryScope::Session };
-    let (shared, waits) = (name.ends_with("_shared"), !name.contains("_try_"));
-    Ok(if name.contains("_unlock") {
-        AdvisoryCall::Unlock { key, shared }
-    } else {
-        AdvisoryCall::Lock { key, shared, scope, waits }
-    })
+    Ok(AdvisoryCall::of_function(name, key))
 }
 
 /// Returns the `regclass` value of a table, view or sequence, given by its name or its object ID.

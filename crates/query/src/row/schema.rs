@@ -4,6 +4,7 @@
 //! another one of the same name.
 
 use super::{functions, values};
+use crate::read::{DATABASE, PUBLIC};
 use atoll_model::{Catalog, ColumnId, Error, Generated, Result, SYSTEM_SCHEMA, Table, View};
 use atoll_sql::algebra::{self, ColumnDefault, UniqueKey};
 use atoll_sql::bind::{Context, Schema};
@@ -16,8 +17,6 @@ use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
-pub(super) const DATABASE: &str = "atoll";
-pub(super) const PUBLIC: &str = "public";
 const SYSTEM_SCHEMAS: [&str; 3] = ["pg_catalog", "information_schema", "atoll"];
 /// Maximum nesting depth of views.
 const MAX_VIEW_DEPTH: usize = 32;

@@ -6,8 +6,10 @@
 mod access;
 mod activity;
 mod advisory;
+mod binder;
 pub(crate) mod blobs;
 mod bound;
+mod builtin_settings;
 mod cache;
 mod cache_entry;
 mod call_stats;
@@ -311,7 +313,9 @@ impl Session for SqlSession {
 
     fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
         let tree = statement.tree.downcast_ref::<Statement>().filter(|_| !self.current.is_failed())?;
-        let cached = |sql: &Arc<str>| self.engine.plans.get(&self.plan_key(&self.catalog(), sql, param_types)?);
+        let cached = |sql: &Arc<str>| {
+            self.engine.plans.get(&self.plan_key(self.settings.executor(), &self.catalog(), sql, param_types)?)
+        };
         let prepared = cached(&statement.sql).or_else(|| {
             let (parameterized, constants) = constants::generalized(tree)?;
             Instance::prepared(&statement.sql, cached(&parameterized.to_string().into())?, &constants)

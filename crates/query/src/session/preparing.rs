@@ -3,7 +3,8 @@
 //!
 //! Invariant: a client that has received a result description gets those columns or an error.
 
-use super::bound::{self, Bound, Kind};
+use super::binder::Binder;
+use super::bound::{Bound, Kind};
 use super::constants::{self, Instance};
 use super::routing::{Executor, Router};
 use super::{SqlSession, plans};
@@ -49,23 +50,13 @@ impl SqlSession {
         declared: &[Option<SqlType>],
     ) -> Result<Arc<Prepared>> {
         let catalog = self.catalog();
-        let key = self.engine.plans.key(
-            &catalog,
-            &self.engine.cluster.catalog(),
-            (self.identity(), executor),
-            &sql,
-            declared,
-        );
+        let key = self.plan_key(executor, &catalog, &sql, declared);
         if let Some(prepared) = key.as_ref().and_then(|k| self.engine.plans.get(k)) {
             return Ok(prepared);
         }
         let state = self.state(&catalog, false)?;
-        let planner = bound::Binder {
-            engine: &self.engine.read_engine,
-            state: &state,
-            catalog: &catalog,
-            identity: self.identity(),
-        };
+        let planner =
+            Binder { engine: &self.engine.read_engine, state: &state, catalog: &catalog, identity: self.identity() };
         let offset = self.last_parsed.as_ref().filter(|(text, _)| Arc::ptr_eq(text, &sql)).map(|(_, offset)| *offset);
         let definitions = &self.engine.definitions(&catalog);
         let router = Router { planner, definitions, executor, offset };
@@ -111,7 +102,7 @@ impl SqlSession {
     pub(super) async fn prepare_as_instance(&mut self, sql: &Arc<str>, statement: &Statement) -> Option<Arc<Prepared>> {
         let (parameterized, constants) = constants::generalized(statement)?;
         let text: Arc<str> = parameterized.to_string().into();
-        self.plan_key(&self.catalog(), &text, &[])?;
+        self.plan_key(self.settings.executor(), &self.catalog(), &text, &[])?;
         // Ignore errors here, so that they are reported for the query as it was written.
         let shared_plan = self.bind(text, Arc::new(Statement::Sql(Box::new(parameterized))), &[]).await.ok()?;
         Instance::prepared(sql, shared_plan, &constants)
@@ -138,17 +129,12 @@ impl SqlSession {
     /// Returns a statement's plan cache key, or `None` if it cannot be cached.
     pub(super) fn plan_key(
         &self,
+        executor: Executor,
         catalog: &Arc<Catalog>,
         sql: &Arc<str>,
         declared: &[Option<SqlType>],
     ) -> Option<plans::Key> {
-        self.engine.plans.key(
-            catalog,
-            &self.engine.cluster.catalog(),
-            (self.identity(), self.settings.executor()),
-            sql,
-            declared,
-        )
+        self.engine.plans.key(catalog, &self.engine.cluster.catalog(), (self.identity(), executor), sql, declared)
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Invariant: a statement is rejected only if neither accepts it.
 
-use super::bound::{self, Binder, Bound, Kind};
+use super::binder::Binder;
+use super::bound::{self, Bound, Kind};
 use crate::dml;
 use crate::pg::parse::Statement;
 use crate::row::{Definitions, Rejection, RowPlan};

@@ -76,8 +76,10 @@ impl SqlSession {
         let (catalog, identity) = (txn.catalog(), self.identity());
         let needs_row_plan =
             planned.as_ref().is_none_or(|result| result.as_ref().is_err_and(routing::may_be_planner_limit));
-        let text =
-            parse::inner_statement(&prepared.sql).filter(|_| needs_row_plan && is_plain_explain(&bound.statement));
+        let text = (needs_row_plan && is_plain_explain(&bound.statement))
+            .then_some(&*prepared.sql)
+            .and_then(parse::inner_statement);
+
         let plan = text.and_then(|text| RowPlan::bind(&text, &self.engine.definitions(&catalog), identity, &[]).ok());
         match (plan, planned) {
             (Some(plan), _) => {

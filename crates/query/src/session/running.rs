@@ -169,7 +169,6 @@ impl SqlSession {
                     Box::pin(self.execute_dml(txn, bound, prepared, params.to_vec())).await
                 }
             }
-
             Kind::Query | Kind::Dml => Box::pin(self.run_planned(txn, bound, prepared, params)).await,
             Kind::Rows(plan) => Box::pin(self.run_rows(txn, plan, prepared, params)).await,
             Kind::Explain => Box::pin(self.explain_any(txn, bound, prepared, params)).await,

@@ -4,8 +4,9 @@
 //! have no effect here (`extra_float_digits`, `client_min_messages`, …) are stored and shown. As in PostgreSQL, names
 //! with a dot are user-defined settings.
 
+use super::builtin_settings::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS};
 use super::forwarding::Forwarding;
-use super::leaderless::{ClockChange, LAST_WRITE, SESSION_CLOCK};
+use super::leaderless::{ClockChange, SESSION_CLOCK};
 use super::routing::Executor;
 use crate::privileges::Identity;
 use atoll_model::text::{DateStyle, parse_bool};
@@ -13,154 +14,6 @@ use atoll_model::{Error, ErrorKind, Result, Zone};
 use atoll_ports::site::{BranchOptions, Isolation, ReadConsistency};
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// The server version reported to clients. It names the PostgreSQL release whose dialect Atoll follows.
-pub(crate) const SERVER_VERSION: &str = "15.0 (Atoll 0.1.0)";
-
-/// Settings that are reported to the client when they change.
-const REPORTED_SETTINGS: [&str; 13] = [
-    "server_version",
-    "server_encoding",
-    "client_encoding",
-    "application_name",
-    "default_transaction_read_only",
-    "in_hot_standby",
-    "is_superuser",
-    "session_authorization",
-    "DateStyle",
-    "IntervalStyle",
-    // Without this setting, pgJDBC reads binary timestamps as floating-point numbers.
-    "integer_datetimes",
-    "TimeZone",
-    "standard_conforming_strings",
-];
-
-/// The names and defaults of all built-in settings, including those that have no effect.
-const BUILTIN_SETTINGS: [(&str, &str); 104] = [
-    ("application_name", ""),
-    ("atoll.cache_ttl", "tables"),
-    ("atoll.executor", "auto"),
-    ("atoll.forwarding", "on"),
-    (LAST_WRITE, ""),
-    ("atoll.read_consistency", "cluster"),
-    ("atoll.report_writes", "off"),
-    ("atoll.request_id", ""),
-    (SESSION_CLOCK, ""),
-    ("atoll.small_plans", "on"),
-    ("bytea_output", "hex"),
-    ("check_function_bodies", "on"),
-    ("client_encoding", "UTF8"),
-    ("client_min_messages", "notice"),
-    ("constraint_exclusion", "partition"),
-    ("cpu_index_tuple_cost", "0.005"),
-    ("cpu_operator_cost", "0.0025"),
-    ("cpu_tuple_cost", "0.01"),
-    ("cursor_tuple_fraction", "0.1"),
-    ("DateStyle", "ISO, MDY"),
-    ("deadlock_timeout", "1s"),
-    ("default_statistics_target", "100"),
-    ("default_table_access_method", "heap"),
-    ("default_tablespace", ""),
-    ("default_transaction_deferrable", "off"),
-    ("default_transaction_isolation", "read committed"),
-    ("default_transaction_read_only", "off"),
-    ("default_with_oids", "off"),
-    ("effective_cache_size", "4GB"),
-    ("effective_io_concurrency", "1"),
-    ("enable_async_append", "on"),
-    ("enable_bitmapscan", "on"),
-    ("enable_gathermerge", "on"),
-    ("enable_hashagg", "on"),
-    ("enable_hashjoin", "on"),
-    ("enable_incremental_sort", "on"),
-    ("enable_indexonlyscan", "on"),
-    ("enable_indexscan", "on"),
-    ("enable_material", "on"),
-    ("enable_memoize", "on"),
-    ("enable_mergejoin", "on"),
-    ("enable_nestloop", "on"),
-    ("enable_parallel_append", "on"),
-    ("enable_parallel_hash", "on"),
-    ("enable_partition_pruning", "on"),
-    ("enable_partitionwise_aggregate", "off"),
-    ("enable_partitionwise_join", "off"),
-    ("enable_seqscan", "on"),
-    ("enable_sort", "on"),
-    ("enable_tidscan", "on"),
-    ("escape_string_warning", "on"),
-    ("extra_float_digits", "1"),
-    ("from_collapse_limit", "8"),
-    ("geqo", "on"),
-    ("geqo_threshold", "12"),
-    ("hash_mem_multiplier", "2"),
-    ("idle_in_transaction_session_timeout", "0"),
-    ("in_hot_standby", "off"),
-    ("integer_datetimes", "on"),
-    ("IntervalStyle", "postgres"),
-    ("is_superuser", "on"),
-    ("jit", "off"),
-    ("jit_above_cost", "100000"),
-    ("join_collapse_limit", "8"),
-    ("lc_collate", "C"),
-    ("lc_ctype", "C"),
-    ("lc_messages", "C"),
-    ("lc_monetary", "C"),
-    ("lock_timeout", "30s"),
-    ("maintenance_work_mem", "64MB"),
-    ("max_identifier_length", "63"),
-    ("max_index_keys", "32"),
-    ("max_parallel_maintenance_workers", "2"),
-    ("max_parallel_workers", "8"),
-    ("max_parallel_workers_per_gather", "2"),
-    ("max_prepared_transactions", "0"),
-    ("min_parallel_index_scan_size", "512kB"),
-    ("min_parallel_table_scan_size", "8MB"),
-    ("parallel_leader_participation", "on"),
-    ("parallel_setup_cost", "1000"),
-    ("parallel_tuple_cost", "0.1"),
-    ("password_encryption", "scram-sha-256"),
-    ("plan_cache_mode", "auto"),
-    ("quote_all_identifiers", "off"),
-    ("random_page_cost", "4"),
-    ("role", "none"),
-    ("row_security", "on"),
-    ("search_path", "\"$user\", public"),
-    ("seq_page_cost", "1"),
-    ("server_encoding", "UTF8"),
-    ("server_version", SERVER_VERSION),
-    ("server_version_num", "150000"),
-    ("session_authorization", "atoll"),
-    ("standard_conforming_strings", "on"),
-    ("statement_timeout", "0"),
-    ("synchronize_seqscans", "on"),
-    ("synchronous_commit", "on"),
-    ("temp_buffers", "8MB"),
-    ("TimeZone", "UTC"),
-    ("transaction_deferrable", "off"),
-    ("transaction_isolation", "read committed"),
-    ("transaction_read_only", "off"),
-    ("work_mem", "64MB"),
-    ("xmloption", "content"),
-];
-
-/// Read-only settings that describe the server or the session.
-const READ_ONLY_SETTINGS: [&str; 12] = [
-    LAST_WRITE,
-    "in_hot_standby",
-    "integer_datetimes",
-    "is_superuser",
-    "lc_collate",
-    "lc_ctype",
-    "max_identifier_length",
-    "max_index_keys",
-    "max_prepared_transactions",
-    "server_encoding",
-    "server_version",
-    "server_version_num",
-];
-
-/// The settings that SET ROLE changes and RESET ALL leaves unchanged.
-const ROLE_SETTINGS: [&str; 2] = ["role", "is_superuser"];
 
 /// Maximum number of user-defined settings in a session.
 const MAX_CUSTOM_SETTINGS: usize = 1024;

@@ -60,8 +60,7 @@ pub trait Schema {
     fn has_schema(&self, name: &str) -> bool;
     /// Returns a table or view.
     fn table(&self, schema: &str, name: &str) -> Option<Arc<Table>>;
-    /// Returns true if the evaluator's backend
-    /// implements the function.
+    /// Returns true if the evaluator's backend implements the function.
     fn has_session_function(&self, function: &Function) -> bool;
 
     /// Returns the settings with which the literals of views, defaults and constraints are read, unless they are those of

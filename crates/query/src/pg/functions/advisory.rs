@@ -53,19 +53,21 @@ pub enum AdvisoryCall {
     UnlockAll,
 }
 
-/// The operation that a function performs, without its key.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum OperationKind {
-    Lock { scope: AdvisoryScope, waits: bool },
-    Unlock,
-    UnlockAll,
+impl AdvisoryCall {
+    /// Returns the operation that the function `name` performs on a key.
+    pub(crate) fn of_function(name: &str, key: AdvisoryKey) -> AdvisoryCall {
+        let shared = name.ends_with("_shared");
+        if name.contains("_unlock") {
+            return AdvisoryCall::Unlock { key, shared };
+        }
+        let scope = if name.contains("_xact_") { AdvisoryScope::Transaction } else { AdvisoryScope::Session };
+        AdvisoryCall::Lock { key, shared, scope, waits: !name.contains("_try_") }
+    }
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct AdvisoryLockFunction {
     name: &'static str,
-    kind: OperationKind,
-    shared: bool,
     signature: Signature,
 }
 
@@ -85,20 +87,12 @@ pub(crate) const NAMES: [&str; 11] = [
 
 pub(super) fn functions() -> impl Iterator<Item = ScalarUDF> {
     NAMES.into_iter().map(|name| {
-        let scope = if name.contains("_xact_") { AdvisoryScope::Transaction } else { AdvisoryScope::Session };
-        let (kind, arguments) = match name {
-            "pg_advisory_unlock_all" => (OperationKind::UnlockAll, vec![TypeSignature::Any(1)]),
-            name => {
-                let kind = if name.contains("_unlock") {
-                    OperationKind::Unlock
-                } else {
-                    OperationKind::Lock { scope, waits: !name.contains("_try_") }
-                };
-                (kind, vec![TypeSignature::Any(2), TypeSignature::Any(3)])
-            }
+        let arguments = match name {
+            "pg_advisory_unlock_all" => vec![TypeSignature::Any(1)],
+            _ => vec![TypeSignature::Any(2), TypeSignature::Any(3)],
         };
         let signature = Signature::one_of(arguments, Volatility::Volatile);
-        let function = AdvisoryLockFunction { name, kind, shared: name.ends_with("_shared"), signature };
+        let function = AdvisoryLockFunction { name, signature };
         AsyncScalarUDF::new(Arc::new(function)).into_scalar_udf()
     })
 }
@@ -106,7 +100,7 @@ pub(super) fn functions() -> impl Iterator<Item = ScalarUDF> {
 impl AdvisoryLockFunction {
     /// Returns true if PostgreSQL's function returns `void`, which is represented as an empty string.
     fn is_void(&self) -> bool {
-        matches!(self.kind, OperationKind::UnlockAll | OperationKind::Lock { waits: true, .. })
+        self.name == "pg_advisory_unlock_all" || !(self.name.contains("_try_") || self.name.contains("_unlock"))
     }
 
     fn call(&self, args: &[Value]) -> atoll_model::Result<Option<AdvisoryCall>> {
@@ -121,10 +115,7 @@ impl AdvisoryLockFunction {
             [single_key] => AdvisoryKey::One(as_i64(single_key)?),
             [first, second, ..] => AdvisoryKey::Two(as_i32(first)?, as_i32(second)?),
         };
-        Ok(Some(match self.kind {
-            OperationKind::Lock { scope, waits } => AdvisoryCall::Lock { key, shared: self.shared, scope, waits },
-            _ => AdvisoryCall::Unlock { key, shared: self.shared },
-        }))
+        Ok(Some(AdvisoryCall::of_function(self.name, key)))
     }
 
     fn undefined_function_error(&self) -> Error {

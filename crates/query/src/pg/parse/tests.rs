@@ -32,6 +32,12 @@ fn texts_on_lines_of_their_own_are_one() {
         let error = parse(sql).expect_err(sql);
         assert_eq!(error.kind().sqlstate(), "42601", "{sql}: {error}");
     }
+    // PostgreSQL joins these too, but only the row executor reads them.
+    for sql in ["SELECT X'00'\n'01'", "SELECT E'a'\n'\\n'"] {
+        let error = parse_with_planner_grammar(sql).expect_err(sql);
+        assert_eq!(error.kind().sqlstate(), "42601", "{sql}: {error}");
+        assert!(matches!(parse(sql).expect(sql)[0].statement, Statement::RowsOnly), "{sql}");
+    }
 }
 
 #[test]
