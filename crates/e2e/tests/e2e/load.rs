@@ -334,3 +334,32 @@ fn warns_about_ambiguous_dates_unless_order_is_given() {
         assert_eq!(query_scalar(&server, "SELECT born FROM births WHERE id = 1"), born, "{content:?} {flags:?}");
     }
 }
+
+#[test]
+fn advice_after_rejected_row_loads_every_missing_row_once() {
+    let server = Atoll::start();
+    query_scalar(&server, "CREATE TABLE t (id int CHECK (id > 0))");
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
+    let file = directory.path().join("t.jsonl");
+    let load = |rows: &[String], flags: &str| {
+        std::fs::write(&file, rows.join("\n")).expect("should write the file");
+        load_command(&server).arg("t").arg(&file).args(flags.split_whitespace()).output().expect("command should run")
+    };
+    let rows: Vec<String> = (1..=9).map(|id| format!("{{\"id\":{id}}}")).collect();
+    // The server rejects the first kind of row, and the reader rejects the second.
+    for bad_row in ["{\"id\":0}", "nonsense"] {
+        // The first, middle and last row of a batch.
+        for position in [3, 4, 8] {
+            query_scalar(&server, "DELETE FROM t");
+            let mut damaged = rows.clone();
+            damaged[position] = bad_row.to_owned();
+            let report = text(&load(&damaged, "--batch-rows 3"));
+            for flags in report.lines().filter_map(|line| line.find("--from-line").map(|start| &line[start..])) {
+                let output = load(&rows, flags);
+                assert!(output.status.success(), "{flags}: {}", text(&output));
+            }
+            let ids = query_scalar(&server, "SELECT string_agg(id::text, ' ' ORDER BY id) FROM t");
+            assert_eq!(ids, "1 2 3 4 5 6 7 8 9", "{report}");
+        }
+    }
+}

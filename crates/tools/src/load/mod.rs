@@ -379,6 +379,9 @@ async fn load_file(
     if !is_complete {
         let report = LoadReport::new(outcome.ranges, resume_line, unit);
         term::eprint_line(format_args!("{file_name}: {}", report.summary(loaded, rejected)));
+        if rejected > args.max_errors {
+            term::eprint_line(format_args!("{file_name}: first correct the rejected rows, or raise --max-errors"));
+        }
         report.advice().iter().for_each(|step| term::eprint_line(format_args!("{file_name}: {step}")));
     }
     Ok(is_complete)

@@ -108,7 +108,7 @@ pub struct Counters {
 /// The outcome of a range of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowsOutcome {
-    /// Each row was loaded or passed to the reject sink.
+    /// Each row was loaded, or rejected within the error limit.
     Done,
     /// Either all rows were loaded, or none.
     Unknown,
@@ -312,7 +312,9 @@ impl Shared {
         self.outcome.lock().failure.get_or_insert(error);
     }
 
-    /// Loads a batch in row order. All rows before those in `in_flight` have been loaded or rejected.
+    /// Loads a batch in row order. All rows before those in `in_flight` have been loaded or rejected. The row
+    /// that exceeds the error limit is left after `in_flight`, so that it is reported as missing and a resumed load
+    /// includes it.
     async fn load(&self, client: &mut Client, batch: &Batch, in_flight: &mut InFlight) -> Result<(), LoadError> {
         let mut ranges: Vec<Range<usize>> = Vec::new();
         ranges.push(0..batch.len());
@@ -322,12 +324,8 @@ impl Shared {
             }
             *in_flight = InFlight { rows: rows.clone(), end_sent: false };
             if self.counters.rejected.load(Ordering::Acquire) > self.max_errors {
-                self.counters.stop.store(true, Ordering::Release);
-                for row in rows {
-                    self.counters.untried.fetch_add(1, Ordering::AcqRel);
-                    self.reject(batch, row, "", "not attempted: too many earlier rows were rejected")?;
-                }
-                continue;
+                in_flight.rows = rows.start..rows.start;
+                return self.stop_at(batch, rows.start);
             }
             let error = match self.copy(client, batch, in_flight).await? {
                 Ok(n) => {
@@ -337,7 +335,7 @@ impl Shared {
                 Err(error) => error,
             };
             if rows.len() == 1 {
-                self.counters.rejected.fetch_add(1, Ordering::AcqRel);
+                let exceeds_limit = self.counters.rejected.fetch_add(1, Ordering::AcqRel) >= self.max_errors;
                 let reason = match &error {
                     ClientError::Server(e) => match &e.detail {
                         Some(detail) => format!("{}: {detail}", e.message),
@@ -346,6 +344,10 @@ impl Shared {
                     other => other.to_string(),
                 };
                 self.reject(batch, rows.start, error.sqlstate().unwrap_or_default(), &reason)?;
+                if exceeds_limit {
+                    in_flight.rows = rows.start..rows.start;
+                    return self.stop_at(batch, rows.end);
+                }
                 continue;
             }
             match row_in_error_context(&error).map(|n| rows.start + n).filter(|bad| rows.contains(bad)) {
@@ -359,6 +361,16 @@ impl Shared {
         in_flight.rows = batch.len()..batch.len();
         if self.counters.rejected.load(Ordering::Acquire) > self.max_errors {
             self.counters.stop.store(true, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    /// Stops the load, and passes the rest of the batch to the reject sink.
+    fn stop_at(&self, batch: &Batch, first_untried: usize) -> Result<(), LoadError> {
+        self.counters.stop.store(true, Ordering::Release);
+        for row in first_untried..batch.len() {
+            self.counters.untried.fetch_add(1, Ordering::AcqRel);
+            self.reject(batch, row, "", "not attempted: too many earlier rows were rejected")?;
         }
         Ok(())
     }

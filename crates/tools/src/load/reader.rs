@@ -36,6 +36,8 @@ pub struct Reader {
     dates: DateCheck,
     counters: Arc<Counters>,
     rejects: Arc<RejectFile>,
+    /// The line of the row that exceeded the error limit, if the reader rejected it.
+    stop_line: Option<u64>,
 }
 
 enum Source {
@@ -134,7 +136,8 @@ impl Reader {
         );
         let (statement, batch) = (statement.into(), Batch::default());
         let must_load_all = args.max_errors == 0 && args.from_line <= 1 && args.to_line.is_none();
-        let reader = Self { args, source, converter, first_row, statement, batch, dates, counters, rejects };
+        let reader =
+            Self { args, source, converter, first_row, statement, batch, dates, counters, rejects, stop_line: None };
         if must_load_all {
             // Failing before the first row is loaded lets the user repeat the command with --encoding.
             check_utf8(&text.head, reader.line())?;
@@ -161,8 +164,8 @@ impl Reader {
         let mut record = Vec::new();
         loop {
             if self.counters.stop.load(Ordering::Acquire) {
-                // Rows that were read but not sent count as unread.
-                let resume_line = self.batch.lines.first().copied().unwrap_or(self.line());
+                // Rows that were read but not sent count as unread, and so does the row that stopped the load.
+                let resume_line = self.batch.lines.first().copied().or(self.stop_line).unwrap_or(self.line());
                 return self.finish(Some(resume_line), None);
             }
             let before = self.line();
@@ -249,9 +252,10 @@ impl Reader {
         Ok(())
     }
 
-    fn reject(&self, line: u64, row: &[u8], bad: &BadRow) -> io::Result<()> {
+    fn reject(&mut self, line: u64, row: &[u8], bad: &BadRow) -> io::Result<()> {
         self.rejects.write(&Reject { line, sqlstate: bad.sqlstate, reason: &bad.reason, row })?;
         if self.counters.rejected.fetch_add(1, Ordering::AcqRel) >= self.args.max_errors {
+            self.stop_line = Some(line);
             self.counters.stop.store(true, Ordering::Release);
         }
         Ok(())
