@@ -20,6 +20,9 @@ pub struct StatusArgs {
     /// Any node, as a URL or key=value pairs like in psql [default: the running application, or else the local server]
     #[arg(env = "ATOLL_URL", hide_env_values = true)]
     url: Option<String>,
+    /// The server; overrides the URL argument and ATOLL_URL
+    #[arg(long = "url", value_name = "URL")]
+    url_option: Option<String>,
     /// The output format
     #[arg(long, value_enum, default_value_t = Format::Aligned)]
     format: Format,
@@ -27,6 +30,6 @@ pub struct StatusArgs {
 
 /// Runs the subcommand.
 pub async fn run(args: StatusArgs) -> ExitCode {
-    let url = args.url.or_else(application::url).unwrap_or_else(|| DEFAULT_URL.to_owned());
+    let url = args.url_option.or(args.url).or_else(application::url).unwrap_or_else(|| DEFAULT_URL.to_owned());
     sql::run(SqlArgs::of(url, vec![NODES.to_owned(), SITES.to_owned()], args.format)).await
 }

@@ -208,3 +208,15 @@ fn demo_prints_results_and_exits() {
     let output = run(&mut demo());
     assert!(output.status.success(), "{}", text(&output));
 }
+
+#[test]
+fn sql_and_status_accept_url_as_option_or_argument() {
+    let server = Atoll::start();
+    let url = server.url();
+    for command in [&["sql", "-c", "SELECT 1"][..], &["status"]] {
+        for flag in [Some("--url"), None] {
+            let output = run(atoll().env("ATOLL_URL", "not a URL").args(command).args(flag).arg(&url));
+            assert!(output.status.success(), "{command:?} {flag:?}: {output:?}");
+        }
+    }
+}

@@ -34,6 +34,9 @@ pub struct SqlArgs {
     /// The server, as a URL or key=value pairs like in psql
     #[arg(env = "ATOLL_URL", default_value = DEFAULT_URL, hide_env_values = true)]
     url: String,
+    /// The server; overrides the URL argument and ATOLL_URL
+    #[arg(long = "url", value_name = "URL")]
+    url_option: Option<String>,
     /// Run this SQL and exit (repeatable); several statements in one argument form one transaction
     #[arg(short = 'c', long, value_name = "SQL")]
     command: Vec<String>,
@@ -68,6 +71,7 @@ impl SqlArgs {
     pub fn of(url: String, command: Vec<String>, format: Format) -> Self {
         SqlArgs {
             url,
+            url_option: None,
             command,
             file: vec![],
             format,
@@ -114,7 +118,7 @@ enum ShellError {
 
 /// Runs the shell.
 pub async fn run(args: SqlArgs) -> ExitCode {
-    let client = match Target::parse(&args.url) {
+    let client = match Target::parse(args.url_option.as_deref().unwrap_or(&args.url)) {
         Err(error) => Err(error),
         Ok(target) => target.connect().await.map(|client| (target, client)),
     };
