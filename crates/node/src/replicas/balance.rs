@@ -8,18 +8,19 @@
 //! Invariant: each step improves the spread of a table, improves the byte balance without worsening any table's spread,
 //! or removes a replica from the drained node. The process therefore terminates.
 
-use super::{POLL_INTERVAL, ReplicaManager, cancel_move, evacuate, move_fragment, stale};
+use super::{POLL_INTERVAL, ReplicaManager, cancel_move, drain, evacuate, move_fragment};
 use crate::context::NodeContext;
 use crate::serving::maintenance_options;
 use crate::term::NodeRequest;
 use crate::transaction::Txn;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragment, Fragmentation, NodeId, Result, Site, SiteEngine, SiteId, Table,
+    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, NodeId, Result, Site, SiteEngine, SiteId, Table,
 };
 use atoll_ports::cluster::{MoveRequest, NodeInfo, RebalanceRequest, SiteInfo, Transaction as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// Bytes added to the size of each fragment, so that empty fragments are spread as well.
 const FRAGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
@@ -56,17 +57,18 @@ pub(crate) async fn rebalance(manager: &Arc<ReplicaManager>, order: RebalanceReq
         let request = NodeRequest::Rebalance { leaving: drained_node, remove, wait };
         return term.call_with_timeout(term.links().coordinator_node(), &request, REBALANCE_TIMEOUT).await;
     }
-    let nodes = manager.node.sites.nodes();
-    if nodes.is_empty() {
+    if manager.node.sites.nodes().is_empty() {
         return Err(not_clustered_error());
     }
     let manager = manager.clone();
     let mut lost = None;
     if let Some(drained_node) = order.drained_node {
-        let is_node_lost = is_lost(&nodes, drained_node, order.remove)?;
+        let was_suspected = order.remove && drain::wait_while_suspected(&manager.node, drained_node).await;
+        let is_node_lost = drain::is_lost(&manager.node.sites.nodes(), drained_node, order.remove)?;
         evacuate::check_spare_nodes(&manager.node, drained_node)?;
-        if is_node_lost {
-            mark_node_lost(&manager.node, drained_node).await?;
+        // A node that was only suspected is treated like one that fails during the statement.
+        if is_node_lost && !was_suspected {
+            drain::mark_node_lost(&manager.node, drained_node).await?;
             lost = Some(drained_node);
         }
     }
@@ -87,54 +89,15 @@ pub(crate) fn not_clustered_error() -> Error {
         .hint("Start the first node of a cluster with --node-id, and further nodes with --join.")
 }
 
-/// Returns true if the node to be drained is down or has left the cluster. Returns an error instead if it is in one of
-/// these states and `remove` is false.
-fn is_lost(nodes: &[NodeInfo], leaving: NodeId, remove: bool) -> Result<bool> {
-    let Some(info) = nodes.iter().find(|info| info.node == leaving) else {
-        return Err(Error::new(ErrorKind::UndefinedObject, format!("node {leaving} does not exist"))
-            .hint("Use SELECT node FROM atoll.nodes to list the nodes."));
-    };
-    let error = || Error::new(ErrorKind::NotInPrerequisiteState, format!("node {leaving} is {}", info.state));
-    match info.state {
-        NodeInfo::ALIVE => Ok(false),
-        NodeInfo::DOWN | NodeInfo::LEFT if remove => Ok(true),
-        NodeInfo::DOWN | NodeInfo::LEFT => Err(error().hint(
-            "Start the node again, or use REMOVE NODE to remove it permanently and rebuild its replicas elsewhere.",
-        )),
-        _ => Err(error()
-            .hint("Retry when the node is either alive or down. SELECT node, state FROM atoll.nodes shows its state.")),
-    }
-}
-
-/// Marks the replicas of a permanently lost node as stale, so that nothing waits for them.
-///
-/// # Errors
-/// `NotInPrerequisiteState` if the node has the only replica of a fragment.
-async fn mark_node_lost(node: &Arc<NodeContext>, leaving: NodeId) -> Result<()> {
-    let catalog = node.catalog.latest();
-    let lost: Vec<&Arc<Site>> = embedded_sites_of(&catalog, leaving).collect();
-    let has_only_lost_replicas =
-        |fragment: &Fragment| fragment.replicas.iter().all(|site| lost.iter().any(|lost| lost.id == *site));
-    let has_lost_fragment = |table: &&Arc<Table>| table.fragments.iter().any(has_only_lost_replicas);
-    let tables: Vec<&str> =
-        catalog.tables.values().filter(has_lost_fragment).map(|table| table.name.as_str()).collect();
-    if !tables.is_empty() {
-        return Err(Error::new(
-            ErrorKind::NotInPrerequisiteState,
-            format!("node {leaving} is down and has the only replica of fragments of {}", tables.join(", ")),
-        )
-        .hint("Start the node again. If its disk is lost, start it with an empty data directory and run ACCEPT DATA LOSS, or drop the tables."));
-    }
-    for site in lost.into_iter().filter(|site| catalog.can_mark_site_stale(site.id, true)) {
-        stale::apply_replica_change(node, CatalogCommand::MarkSiteStale { site: site.name.clone(), lost: true })
-            .await?;
-    }
-    Ok(())
-}
-
 /// Moves fragments one at a time. `lost` is the drained node if it is down and its replicas are marked stale.
-async fn run(manager: &ReplicaManager, request: RebalanceRequest, lost: Option<NodeId>) -> Result<()> {
+async fn run(manager: &ReplicaManager, request: RebalanceRequest, mut lost: Option<NodeId>) -> Result<()> {
+    let mut last_progress = Instant::now();
     loop {
+        if let Some(leaving) = request.drained_node.filter(|_| request.remove && lost.is_none())
+            && drain::mark_lost_if_down(&manager.node, leaving).await?
+        {
+            lost = Some(leaving);
+        }
         let nodes: BTreeSet<NodeId> = manager
             .node
             .sites
@@ -149,13 +112,21 @@ async fn run(manager: &ReplicaManager, request: RebalanceRequest, lost: Option<N
             None => next_balance_step(&units, &nodes),
             Some(leaving) => next_drain_step(&units, &nodes, leaving)?,
         };
-        let Some(MoveStep { unit, from, to }) = step else { break };
+        let Some(MoveStep { unit, from, to }) = step else {
+            let Some(leaving) = request.drained_node else { break };
+            if drain::is_drained(manager, &catalog, leaving, &mut last_progress)? {
+                break;
+            }
+            manager.node.role.check_term()?;
+            sleep(POLL_INTERVAL).await;
+            continue;
+        };
         let unit = &units[unit];
         let target = embedded_sites_of(&catalog, to).next().ok_or_else(|| no_site_error(to))?;
         tracing::info!(fragment = unit.fragment, %from, %to, "moving a fragment to another node");
         // Only the move of a leaderless table needs the replica that it replaces to be available.
         let is_leaderless = catalog.fragment_named(Some(&unit.table), &unit.fragment)?.0.leaderless().is_some();
-        let needs_source = is_leaderless && request.drained_node.is_some() && lost.is_none();
+        let watches_source = (is_leaderless || request.remove) && request.drained_node.is_some() && lost.is_none();
         let request = MoveRequest {
             table: unit.table.clone(),
             fragment: unit.fragment.clone(),
@@ -166,15 +137,18 @@ async fn run(manager: &ReplicaManager, request: RebalanceRequest, lost: Option<N
         tokio::select! {
             biased;
             result = move_fragment(manager, request) => result?,
-            // If the source node goes down, stop with an error. The node may hold writes that no other node has, so the
-            // operator must run another statement to remove it despite that.
-            down = wait_until_down(&manager.node, from), if needs_source => {
-                if let Err(error) = cancel_move(&manager.node, &unit.table, &unit.fragment).await {
-                    tracing::warn!(fragment = unit.fragment, %error, "could not cancel a move from a lost node");
+            down = drain::wait_until_down(&manager.node, from), if watches_source => {
+                // A leaderless replica may hold writes that no other node has, so the operator must run another
+                // statement to discard it. Any other move continues once the next iteration has marked the node lost.
+                if is_leaderless {
+                    if let Err(error) = cancel_move(&manager.node, &unit.table, &unit.fragment).await {
+                        tracing::warn!(fragment = unit.fragment, %error, "could not cancel a move from a lost node");
+                    }
+                    return Err(down);
                 }
-                return Err(down);
             }
         }
+        last_progress = Instant::now();
     }
     if let Some(leaving) = request.drained_node {
         evacuate::replace_members(&manager.node, leaving).await?;
@@ -182,17 +156,6 @@ async fn run(manager: &ReplicaManager, request: RebalanceRequest, lost: Option<N
     match request.drained_node.filter(|_| request.remove) {
         Some(leaving) => remove_node(manager, leaving).await,
         None => Ok(()),
-    }
-}
-
-/// Waits until the node being drained is down, and returns the error to report.
-async fn wait_until_down(node: &Arc<NodeContext>, leaving: NodeId) -> Error {
-    loop {
-        let nodes = node.sites.nodes();
-        if let (Ok(true), Err(error)) = (is_lost(&nodes, leaving, true), is_lost(&nodes, leaving, false)) {
-            return error;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -217,7 +180,7 @@ fn no_site_error(node: NodeId) -> Error {
 }
 
 /// Returns a node's embedded sites, oldest first.
-fn embedded_sites_of(catalog: &Catalog, node: NodeId) -> impl Iterator<Item = &Arc<Site>> {
+pub(super) fn embedded_sites_of(catalog: &Catalog, node: NodeId) -> impl Iterator<Item = &Arc<Site>> {
     catalog.sites.values().filter(move |site| site.engine == SiteEngine::Embedded && site.node() == Some(node))
 }
 

@@ -18,6 +18,7 @@ mod balance;
 mod checkpoint;
 mod chunk;
 mod compare;
+mod drain;
 mod evacuate;
 mod leaderless;
 mod moves;

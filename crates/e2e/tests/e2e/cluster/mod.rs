@@ -7,6 +7,7 @@
 mod bootstrap;
 mod deadlocks;
 mod disks;
+mod removal;
 mod serializable;
 
 use atoll_e2e::bank::{TOTAL_BALANCE, Teller, create_in_cluster, wait_and_audit};
