@@ -32,11 +32,12 @@ fn free_address() -> TestResult<SocketAddr> {
     Ok(SocketAddr::from(([127, 0, 0, 1], free_port()?)))
 }
 
-/// Generates the package files that are derived from the binary, and returns their installation prefix.
+/// Generates the manual and the files that are derived from the binary, and returns their installation prefix.
 fn generate() -> TestResult<TempDir> {
     let prefix = tempfile::tempdir()?;
     let script = repository().join("deploy/debian/generate");
     run(Command::new(script).arg(atoll_command()?.get_program()).arg(prefix.path()))?;
+    run(Command::new(repository().join("deploy/debian/manual")).arg(prefix.path().join("share/doc/atoll")))?;
     Ok(prefix)
 }
 
@@ -117,6 +118,57 @@ fn every_asset_of_the_debian_package_exists() -> TestResult {
     for page in ["atoll.1", "atoll-serve.1"] {
         assert!(prefix.path().join("share/man/man1").join(page).exists(), "the unit refers to {page}");
     }
+    Ok(())
+}
+
+#[test]
+fn links_in_packaged_manual_resolve() -> TestResult {
+    let prefix = generate()?;
+    let manual = prefix.path().join("share/doc/atoll");
+    let manifest = fs::read_to_string(repository().join("crates/atoll/Cargo.toml"))?;
+    for entry in fs::read_dir(&manual)? {
+        let asset = format!("target/release/share/doc/atoll/{}", entry?.file_name().to_string_lossy());
+        assert!(manifest.contains(&asset), "the Debian package lacks {asset}");
+    }
+    let mut links = 0;
+    for page in run(Command::new("find").arg(&manual).args(["-name", "*.md"]))?.lines() {
+        let text = fs::read_to_string(page)?;
+        let targets = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
+        for target in targets.filter(|target| !target.is_empty() && !target.contains(':')) {
+            assert!(Path::new(page).with_file_name(target).exists(), "{page} links to {target}");
+            links += 1;
+        }
+    }
+    assert!(links > 100, "only {links} links remain");
+    Ok(())
+}
+
+#[test]
+fn untagged_packages_sort_between_releases_in_commit_order() -> TestResult {
+    let directory = tempfile::tempdir()?;
+    let git = |arguments: &str| {
+        let mut command = Command::new("git");
+        command.current_dir(directory.path()).env("GIT_CONFIG_GLOBAL", "/dev/null");
+        run(command.args(["-c", "user.name=Test", "-c", "user.email=test@example.com"]).args(arguments.split(' ')))
+    };
+    let version = |commit: &str| -> TestResult<String> {
+        let mut command = Command::new(repository().join("scripts/package-version"));
+        Ok(format!("{}-1", run(command.current_dir(directory.path()).args(["0.1.0", commit]))?.trim()))
+    };
+    git("init")?;
+    git("commit --allow-empty -m release")?;
+    git("tag -m release v0.1.0")?;
+    let mut previous = version("HEAD")?;
+    assert_eq!(previous, "0.1.0-1");
+    // Enough commits for the count to reach two digits.
+    for _ in 0..10 {
+        git("commit --allow-empty -m change")?;
+        assert_eq!(version("HEAD~")?, previous);
+        let next = version("HEAD")?;
+        run(Command::new("dpkg").args(["--compare-versions", &previous, "lt", &next]))?;
+        previous = next;
+    }
+    run(Command::new("dpkg").args(["--compare-versions", &previous, "lt", "0.1.1~rc.1-1"]))?;
     Ok(())
 }
 
