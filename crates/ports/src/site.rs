@@ -11,8 +11,8 @@
 //!   call instead.
 //! * A commit is durable before [`Branch::commit`] returns, unless the branch was begun with `synchronous_commit` off.
 //!   No reader sees a commit that a crash could still undo.
-//! * An update or delete requires the row's exclusive lock, acquired with [`Branch::lock`]. An insert acquires its own
-//!   locks.
+//! * An update or delete requires at least a [`LockMode::NoKeyExclusive`] lock on the row, acquired with
+//!   [`Branch::lock`]. An insert acquires its own locks.
 //! * After a locking or writing call fails, the only valid operations are [`Branch::rollback_to`] an earlier savepoint
 //!   and [`Branch::rollback`]. A failed call is never partially committed: unless it had no effect, [`Branch::commit`]
 //!   and [`Branch::prepare`] roll back and fail with that call's error or `InFailedTransaction`.

@@ -323,9 +323,13 @@ impl EmbeddedBranch {
     }
 }
 
-fn to_store_lock_mode(mode: LockMode) -> kv::LockMode {
+fn to_store_lock_mode(mode: LockMode, isolation: kv::Isolation) -> kv::LockMode {
     match mode {
+        // The whole row joins the read set, so a concurrent update that did not wait would cause 40001.
+        LockMode::KeyShared if isolation == kv::Isolation::Serializable => kv::LockMode::Shared,
+        LockMode::KeyShared => kv::LockMode::KeyShared,
         LockMode::Shared => kv::LockMode::Shared,
+        LockMode::NoKeyExclusive => kv::LockMode::NoKeyExclusive,
         LockMode::Exclusive => kv::LockMode::Exclusive,
     }
 }
@@ -385,7 +389,11 @@ impl Branch for EmbeddedBranch {
         let (space, codec) = self.space_and_codec_for_lock(replica)?;
         let lock_wait = if wait == LockWait::Wait { self.lock_wait } else { kv::LockWait::Never };
         let rows = codec
-            .lock_rows(self.fragment_context(&space, replica, lock_wait), keys, to_store_lock_mode(lock_mode))
+            .lock_rows(
+                self.fragment_context(&space, replica, lock_wait),
+                keys,
+                to_store_lock_mode(lock_mode, self.txn.options().isolation),
+            )
             .await?;
         if wait == LockWait::NoWait && rows.iter().any(|row| !row.locked) {
             return Err(codec.lock_not_available());
@@ -407,7 +415,7 @@ impl Branch for EmbeddedBranch {
                 self.fragment_context(&space, replica, self.lock_wait),
                 index,
                 values,
-                to_store_lock_mode(lock_mode),
+                to_store_lock_mode(lock_mode, self.txn.options().isolation),
             )
             .await
     }

@@ -47,6 +47,7 @@ mod releases;
 mod resource_limits;
 mod rest;
 mod row_executor;
+mod row_locks;
 mod s3;
 mod site_deadlocks;
 mod site_failover;

@@ -2,6 +2,9 @@
 //!
 //! Invariants: a transaction can commit only if the record matches what the branch wrote. A member's response is
 //! returned only if that member still had its role (leader or follower) when the response arrived.
+//!
+//! A group takes only shared and exclusive locks. A new leader must be able to hold the locks of all prepared
+//! transactions at once, and it may be a MySQL server or an older release, which have no other modes.
 
 use super::check::{self, MemberSnapshots};
 use super::entry::{Image, Lock, Op, TransactionWork};
@@ -202,6 +205,7 @@ impl Branch for GroupBranch {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         self.leader()?;
+        let mode = mode.to_shared_or_exclusive();
         let rows = self.handle.call(self.branch.lock(&self.member_replica(replica), keys, mode, wait)).await?;
         let locked_keys = keys.iter().zip(&rows).filter(|(_, row)| row.locked && row.row.is_some());
         let locked_keys: Vec<Vec<Value>> = locked_keys.map(|(key, _)| key.clone()).collect();
@@ -222,6 +226,7 @@ impl Branch for GroupBranch {
         mode: LockMode,
     ) -> Result<Option<Row>> {
         self.leader()?;
+        let mode = mode.to_shared_or_exclusive();
         let row = self.handle.call(self.branch.find_unique(&self.member_replica(replica), index, values, mode)).await?;
         if !values.iter().any(Value::is_null) {
             let mut record = self.record.lock();

@@ -20,7 +20,7 @@ pub(super) struct CatalogState {
 }
 
 impl CatalogState {
-    /// Undoes the catalog changes made since `savepoint`. Like every lock, the catalog lock stays held.
+    /// Undoes the catalog changes made since `savepoint`. Like table locks, the catalog lock stays held.
     pub(super) fn rollback_to(&mut self, savepoint: &CatalogState, node: &NodeContext) {
         let rolled_back = self.ddl.take();
         if let Some(rolled_back) = &rolled_back {

@@ -1,9 +1,9 @@
 //! Determines the fragment in which a row belongs or is stored.
 //!
-//! A row of a derived table is stored with its parent row. To *write* such a row, the transaction takes a shared lock
-//! on the parent row. The parent then cannot be deleted or moved until the transaction ends, so the lookup can be
-//! cached ([`LockedParents`]). To *find* an existing row, the transaction's snapshot is enough, because locking the row
-//! later reveals whether it has changed.
+//! A row of a derived table is stored with its parent row. To *write* such a row, the transaction takes a key share
+//! lock on the parent row. The parent then cannot be deleted, nor moved, because a move deletes it from its fragment.
+//! The lookup can therefore be cached ([`LockedParents`]). To *find* an existing row, the transaction's snapshot is
+//! enough, because locking the row later reveals whether it has changed.
 
 use super::branches::Branches;
 use super::catalog::CatalogView;
@@ -123,7 +123,7 @@ impl Placement<'_> {
         Ok((parent, value))
     }
 
-    /// Finds the parent row with the given unique values in `fragments`, takes a shared lock on it, and returns its
+    /// Finds the parent row with the given unique values in `fragments`, takes a key share lock on it, and returns its
     /// fragment.
     pub(super) async fn locked_parent(
         &self,
@@ -140,7 +140,7 @@ impl Placement<'_> {
         for fragment_index in fragments {
             let replica = route::first_replica(parent, fragment_index)?;
             let branch = self.branches.branch_at(replica.site).await?;
-            if branch.find_unique(&replica, index, &owned, LockMode::Shared).await?.is_some() {
+            if branch.find_unique(&replica, index, &owned, LockMode::KeyShared).await?.is_some() {
                 parent_fragment = Some(fragment_index);
                 break;
             }

@@ -81,7 +81,7 @@ impl RowLocker<'_> {
         for fragment_index in self.placement.fragments_of_unique(table, index, values).await? {
             let replica = self.locking_replica(table, fragment_index).await?;
             let branch = self.branches.branch_at(replica.site).await?;
-            let lookup = branch.find_unique(&replica, index, values, LockMode::Exclusive);
+            let lookup = branch.find_unique(&replica, index, values, LockMode::NoKeyExclusive);
             if let Some(row) = self.node.deadlocks().with_deadlock_detection(self.id, lookup).await? {
                 return Ok(Some((fragment_index, row)));
             }

@@ -140,7 +140,7 @@ pub trait Transaction: Send + Sync {
     /// Locks rows of a fragment by key on all of its replicas.
     ///
     /// # Errors
-    /// `LockTimeout`, `Deadlock`, `SerializationFailure`.
+    /// `LockTimeout`, `Deadlock`, `SerializationFailure`, `ReadOnlyTransaction`.
     async fn lock(
         &self,
         fragment: &FragmentRef,
@@ -169,7 +169,7 @@ pub trait Transaction: Send + Sync {
 
     /// Writes each row to all replicas of its fragment, checks table-wide uniqueness and foreign keys, and applies
     /// cascades. The caller handles NOT NULL, CHECK, defaults and types, and must have locked the rows to update or
-    /// delete.
+    /// delete. [`LockMode::NoKeyExclusive`] is sufficient, because the write upgrades the lock if necessary.
     ///
     /// # Errors
     /// `UniqueViolation`, `ForeignKeyViolation`, `CheckViolation` (no fragment), `ReadOnlyTransaction`, `OutOfMemory`.
@@ -205,7 +205,7 @@ pub trait Transaction: Send + Sync {
     /// Creates a savepoint.
     fn savepoint(&self) -> u64;
 
-    /// Undoes all writes and DDL since `savepoint`. Locks are retained.
+    /// Undoes all writes, row locks and DDL since `savepoint`. Table locks are retained.
     fn rollback_to(&self, savepoint: u64);
 
     /// Returns true if the transaction has written anything.

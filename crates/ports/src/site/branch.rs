@@ -46,13 +46,31 @@ pub struct ScanRequest {
     pub batch_size: usize,
 }
 
-/// Strength of a row lock.
+/// Strength of a row lock, with PostgreSQL's conflict table. A site may take a stronger lock than requested.
+///
+/// The order of the variants is part of the wire and log formats. It is not the order of strength.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum LockMode {
-    /// Used by `FOR SHARE` and for the parent row of a foreign key.
+    /// Used by `FOR SHARE`. Conflicts with `NoKeyExclusive` and `Exclusive`.
     Shared,
-    /// Used by `FOR UPDATE` and by every write.
+    /// Used by `FOR UPDATE`, and to delete a row or change one of its unique keys. Conflicts with every mode.
     Exclusive,
+    /// Used by `FOR KEY SHARE` and for the parent row of a foreign key. Conflicts only with `Exclusive`.
+    KeyShared,
+    /// Used by `FOR NO KEY UPDATE` and by updates. Conflicts with every mode except `KeyShared`.
+    NoKeyExclusive,
+}
+
+impl LockMode {
+    /// Returns true if several transactions can hold this mode on one row.
+    pub fn is_shared(self) -> bool {
+        matches!(self, LockMode::KeyShared | LockMode::Shared)
+    }
+
+    /// Returns the weakest of `Shared` and `Exclusive` that covers this mode, for sites that have only those two.
+    pub fn to_shared_or_exclusive(self) -> LockMode {
+        if self.is_shared() { LockMode::Shared } else { LockMode::Exclusive }
+    }
 }
 
 /// The behavior when another transaction holds a conflicting lock.
@@ -72,7 +90,7 @@ pub struct LockedRow {
     /// False if `SkipLocked` skipped the row, in which case the other fields are meaningless.
     pub locked: bool,
     /// The latest committed row or the branch's own version, which no other transaction can now change. `None` if the
-    /// row does not exist.
+    /// row does not exist. [`LockMode::KeyShared`] protects only the columns of unique keys.
     pub row: Option<Row>,
     /// True if the row differs from the statement's snapshot. In `ReadCommitted` the caller must then re-evaluate the
     /// statement. At stricter levels `lock` fails with 40001 instead.
@@ -200,6 +218,8 @@ pub trait Branch: Send + Sync {
     /// Applies changes in order, checking the primary key and unique indexes within this replica's fragment. The old
     /// index entries of all deletes and updates in a call are removed before the new entries are checked.
     ///
+    /// A delete, or an update that changes a unique key, first upgrades the row's lock to [`LockMode::Exclusive`].
+    ///
     /// # Errors
     /// `UniqueViolation`, with the constraint name and PostgreSQL's DETAIL. `OutOfMemory` if the transaction exceeds
     /// its size limit.
@@ -326,7 +346,8 @@ pub trait Branch: Send + Sync {
     /// Creates a savepoint.
     fn savepoint(&self) -> u64;
 
-    /// Undoes all writes since `savepoint`. Locks are retained.
+    /// Undoes all writes since `savepoint`. Also undoes the locks and lock upgrades since then, if the engine can. The
+    /// release may be asynchronous, but needs no further call on the branch.
     fn rollback_to(&self, savepoint: u64);
 
     /// Returns true if the branch has written anything.

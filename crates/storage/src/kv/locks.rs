@@ -1,8 +1,8 @@
-//! In-memory row locks, sharded by key and held until the end of the transaction.
+//! In-memory row locks, sharded by key and held until the transaction ends or rolls back to an earlier savepoint.
 //!
 //! Invariants:
-//! * Waiters are served in FIFO order. An upgrade from shared to exclusive goes first, because it blocks the other
-//!   waiters anyway.
+//! * Conflicting waiters are served in FIFO order. An upgrade goes first and waits only for holders, because the other
+//!   waiters may be waiting for its owner.
 //! * Every wait is registered in `waits` before its deadlock check, and that mutex serializes the checks. The last wait
 //!   to join a cycle therefore sees all others and fails with 40P01. As in PostgreSQL, the transaction that detects the
 //!   deadlock is the victim.
@@ -23,9 +23,12 @@
 //! then no longer commit. Their locks are immediately passed to the waiters, and they cannot acquire new ones.
 //! *Prepared* transactions keep their locks.
 
+mod mode;
 mod queue;
 mod ranges;
+mod savepoints;
 
+pub use mode::LockMode;
 pub(crate) use ranges::LockedRange;
 
 use super::sorted::SortedMap;
@@ -34,6 +37,7 @@ use fjall::Slice;
 use parking_lot::{Mutex, RwLock};
 use queue::{Queue, Waiter};
 use ranges::{OWNER_SPACE, Ranges};
+use savepoints::{LockLog, LogEntry, decode_level};
 use std::collections::hash_map::{Entry, HashMap, RandomState};
 use std::collections::{BTreeSet, HashSet};
 use std::hash::BuildHasher;
@@ -46,21 +50,6 @@ const SHARDS: usize = 64;
 
 /// The memory cost of a held lock in bytes, counted toward a transaction's memory limit.
 const LOCK_BYTES: usize = 160;
-
-/// Strength of a lock.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum LockMode {
-    /// Any number of transactions may hold it.
-    Shared,
-    /// Only one transaction may hold it.
-    Exclusive,
-}
-
-impl LockMode {
-    fn conflicts(self, other: LockMode) -> bool {
-        self == LockMode::Exclusive || other == LockMode::Exclusive
-    }
-}
 
 /// The behavior when another transaction holds a conflicting lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,7 +84,7 @@ struct Holder {
 /// Keys that one owner holds exclusively, without per-key entries.
 struct Run {
     owner: Holder,
-    held: Arc<Mutex<Vec<LockKey>>>,
+    held: Arc<Mutex<LockLog>>,
     keys: SortedMap,
 }
 
@@ -209,7 +198,7 @@ impl LockTable {
         let queue = shard.entry(key.clone()).or_default();
         if queue.mode(run.owner).is_none() {
             queue.hold(run.owner, LockMode::Exclusive);
-            run.held.lock().push(key.clone());
+            run.held.lock().record_at(key.clone(), decode_level(run.keys.get(&key.key).flatten()));
         }
     }
 
@@ -268,7 +257,7 @@ impl LockTable {
 pub(crate) struct LockOwner {
     table: Arc<LockTable>,
     holder: Holder,
-    held: Arc<Mutex<Vec<LockKey>>>,
+    held: Arc<Mutex<LockLog>>,
     /// The memory used by its runs, in bytes.
     run_bytes: AtomicUsize,
     /// True if further locks are recorded as ranges.
@@ -374,11 +363,10 @@ impl LockOwner {
             return Ok(LockRequestResult::Covered(owner));
         }
         let queue = entry.or_default();
-        if queue.compatible(self.holder, mode) && (held.is_some() || queue.waiters.is_empty()) {
+        let is_upgrade = held.is_some();
+        if queue.can_grant(self.holder, mode, is_upgrade) {
             queue.hold(self.holder, mode);
-            if held.is_none() {
-                self.held.lock().push(key);
-            }
+            self.held.lock().record(&key, held);
             return Ok(LockRequestResult::Granted);
         }
         if wait == LockWait::Never {
@@ -386,14 +374,9 @@ impl LockOwner {
         }
         let (sender, receiver) = oneshot::channel();
         let ticket = self.table.counter.fetch_add(1, Ordering::Relaxed);
-        let waiter = Waiter { ticket, owner: self.holder, mode, granted: sender };
-        if held.is_some() {
-            queue.waiters.push_front(waiter);
-        } else {
-            queue.waiters.push_back(waiter);
-            // Record the key before it is granted, so that an abandoned wait is cleaned up with the other locks.
-            self.held.lock().push(key.clone());
-        }
+        queue.enqueue(Waiter { ticket, owner: self.holder, mode, is_upgrade, granted: sender });
+        // Record the request before it is granted, so that an abandoned wait is cleaned up with the other locks.
+        self.held.lock().record(&key, held);
         Ok(LockRequestResult::Queued(receiver, WaitGuard { owner: self, key, ticket, done: false }))
     }
 
@@ -452,7 +435,7 @@ impl LockOwner {
                 }
                 let run = &mut space_runs[position].keys;
                 let before = run.bytes();
-                free.for_each(|key| run.set(key, None));
+                self.held.lock().extend_run(run, free.copied());
                 self.run_bytes.fetch_add(run.bytes().saturating_sub(before), Ordering::Relaxed);
             }
             contended
@@ -480,7 +463,7 @@ impl LockOwner {
             self.table.implicit.write().release(|owner| owner == self.holder);
         }
         let held = std::mem::take(&mut *self.held.lock());
-        for key in held {
+        for LogEntry { key, .. } in held.entries {
             let mut shard = self.table.shard(&key).lock();
             let Some(queue) = shard.get_mut(&key) else { continue };
             queue.release(|owner| owner == self.holder);
@@ -509,16 +492,18 @@ impl LockOwner {
         self.sealed.store(true, Ordering::Relaxed);
     }
 
-    /// Returns true if no lock has been requested since the last release.
+    /// Returns true if no lock has been requested since [`LockOwner::release_all`]. Locks that a rollback to a
+    /// savepoint has released still count, because a coordinator that has seen them expects a prepare record.
     pub(crate) fn is_empty(&self) -> bool {
-        self.bytes() == 0
+        self.bytes() == 0 && !self.held.lock().has_undone
     }
 
     /// Returns the individually locked keys as (lock space, key, mode).
     pub(crate) fn explicit_locks(&self) -> impl Iterator<Item = (u64, Slice, LockMode)> {
         // Copy the list first. The lock order is a shard before `held`.
-        let keys = self.held.lock().clone();
-        keys.into_iter().filter(|key| key.space != OWNER_SPACE).filter_map(|key| {
+        let entries = self.held.lock().entries.clone();
+        let keys = entries.into_iter().filter(|entry| entry.previous.is_none()).map(|entry| entry.key);
+        keys.filter(|key| key.space != OWNER_SPACE).filter_map(|key| {
             let mode = self.table.shard(&key).lock().get(&key)?.mode(self.holder)?;
             Some((key.space, key.key, mode))
         })
@@ -542,11 +527,12 @@ impl LockOwner {
         self.table.implicit.write().ranges.extend(self.holder, space, end, mode);
     }
 
-    /// Grants a lock without checking for conflicts. The caller must ensure that there are none.
+    /// Grants a lock without checking for conflicts. The caller must ensure that there are none. A rollback to a
+    /// savepoint does not release the lock.
     pub(crate) fn restore(&self, space: u64, key: &[u8], mode: LockMode) {
         let key = LockKey { space, key: Slice::new(key) };
         self.table.shard(&key).lock().entry(key.clone()).or_default().hold(self.holder, mode);
-        self.held.lock().push(key);
+        self.held.lock().record_at(key, 0);
     }
 
     /// Like [`LockOwner::restore`], for a run of keys.
@@ -558,7 +544,7 @@ impl LockOwner {
 
     /// Returns the memory used by this owner's locks, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.held.lock().len() * LOCK_BYTES + self.run_bytes.load(Ordering::Relaxed)
+        self.held.lock().entries.len() * LOCK_BYTES + self.run_bytes.load(Ordering::Relaxed)
     }
 }
 

@@ -33,6 +33,10 @@ const PIECE_BYTES: usize = 1 << 20;
 /// The number of the last piece, chosen so that it sorts after all others.
 const LAST_PIECE: u32 = u32::MAX;
 
+/// The payload that turns a shared lock entry into `KeyShared`, and an exclusive one into `NoKeyExclusive`. Releases
+/// without these modes ignore the payload and restore the stronger mode.
+const WEAKER_MODE: &[u8] = &[1];
+
 /// Entry types. Each entry has a number, a key and a payload, whose meanings are given here. Fields that are not
 /// mentioned are empty.
 mod tag {
@@ -48,9 +52,9 @@ mod tag {
     pub(super) const READ: u8 = 5;
     /// The range from `key` to `payload` was read. The number encodes the kinds of the two bounds.
     pub(super) const READ_RANGE: u8 = 6;
-    /// A shared lock on `key` in the lock space with this number.
+    /// A shared lock on `key` in the lock space with this number. `payload` is empty or `WEAKER_MODE`.
     pub(super) const LOCK_SHARED: u8 = 7;
-    /// An exclusive lock on `key` in the lock space with this number.
+    /// An exclusive lock on `key` in the lock space with this number. `payload` is empty or `WEAKER_MODE`.
     pub(super) const LOCK_EXCLUSIVE: u8 = 8;
     /// Like `LOCK_EXCLUSIVE`, held as part of a run (a sorted list of keys that a bulk load locks together).
     pub(super) const LOCK_RUN: u8 = 9;
@@ -175,15 +179,14 @@ impl Writer<'_> {
             }
         }
         for range in locks.ranges() {
-            let tag = if range.mode == LockMode::Shared { tag::RANGE_SHARED } else { tag::RANGE_EXCLUSIVE };
+            // A range entry has only two modes, so the others are restored as the next stronger one.
+            let tag = if range.mode <= LockMode::Shared { tag::RANGE_SHARED } else { tag::RANGE_EXCLUSIVE };
             self.add(tag, range.space, &range.first, &range.last)?;
         }
         for (lock_space, key, mode) in locks.explicit_locks() {
-            let tag = match mode {
-                LockMode::Shared => tag::LOCK_SHARED,
-                LockMode::Exclusive => tag::LOCK_EXCLUSIVE,
-            };
-            self.add(tag, lock_space, &key, &[])?;
+            let tag = if mode <= LockMode::Shared { tag::LOCK_SHARED } else { tag::LOCK_EXCLUSIVE };
+            let is_weaker = matches!(mode, LockMode::KeyShared | LockMode::NoKeyExclusive);
+            self.add(tag, lock_space, &key, if is_weaker { WEAKER_MODE } else { &[] })?;
         }
         Ok(())
     }
@@ -371,6 +374,10 @@ supports format {FORMAT}",
                 Some(range) => self.reads.get_or_insert_default().record_range(site, range),
                 None => return Ok(None),
             },
+            (tag::LOCK_SHARED, _) if payload == WEAKER_MODE => self.locks.restore(number, key, LockMode::KeyShared),
+            (tag::LOCK_EXCLUSIVE, _) if payload == WEAKER_MODE => {
+                self.locks.restore(number, key, LockMode::NoKeyExclusive)
+            }
             (tag::LOCK_SHARED, _) => self.locks.restore(number, key, LockMode::Shared),
             (tag::LOCK_EXCLUSIVE, _) => self.locks.restore(number, key, LockMode::Exclusive),
             (tag::LOCK_RUN, _) => self.runs.entry(number).or_default().set(key, None),

@@ -1,6 +1,6 @@
 //! A transaction over the key spaces of one store, with a snapshot, a private write set and row locks.
 //!
-//! Every write requires the key's exclusive lock, which is held until the commit is published. After locking,
+//! Every write requires a lock in one of the exclusive modes, held until the commit is published. After locking,
 //! [`Txn::changed`] compares the latest published version with the snapshot's.
 //!
 //! In `RepeatableRead` and `Serializable` a difference is an error, so only the first of two concurrent writers of a
@@ -94,6 +94,8 @@ impl StoredValue {
 struct State {
     snapshot: Arc<Published>,
     writes: WriteSet,
+    /// For each savepoint, its number in the write set and in the lock owner.
+    savepoints: Vec<(u64, u32)>,
     /// The read set, shared with the transaction's views.
     reads: Option<Arc<Mutex<ReadSet>>>,
     /// True if the commit waits until it is durable.
@@ -175,6 +177,7 @@ impl Txn {
             state: Mutex::new(State {
                 snapshot,
                 writes: WriteSet::default(),
+                savepoints: vec![],
                 reads: tracks_reads.then(Arc::default),
                 durable: options.synchronous_commit,
                 uses_reserve: false,
@@ -316,7 +319,9 @@ impl Txn {
             .map(move |entry| entry.key().map_err(|e| lsm_error("reading", space.keyspace.path(), &e)))
     }
 
-    /// Acquires a lock that is held until the transaction ends. `lock_space` is a caller-defined namespace for the key.
+    /// Acquires a lock that is held until the transaction ends or rolls back to an earlier savepoint. `lock_space` is a
+    /// caller-defined namespace for the key.
+    ///
     /// Returns `Ok(false)` if another transaction holds the lock and `wait` is [`LockWait::Never`].
     ///
     /// # Errors
@@ -398,7 +403,7 @@ impl Txn {
         Ok(Writer { state, shared: &self.shared, space, limit })
     }
 
-    /// Returns true if the transaction holds any lock, or has a read set that [`Txn::prepare`] would protect.
+    /// Returns true if the transaction has held any lock, or has a read set that [`Txn::prepare`] would protect.
     pub fn has_locks(&self) -> bool {
         !self.locks.is_empty() || self.state.lock().reads.is_some()
     }
@@ -410,12 +415,26 @@ impl Txn {
 
     /// Creates a savepoint.
     pub fn savepoint(&self) -> u64 {
-        self.state.lock().writes.savepoint()
+        let mut state = self.state.lock();
+        let savepoint = (state.writes.savepoint(), self.locks.savepoint());
+        if state.savepoints.last() != Some(&savepoint) {
+            state.savepoints.push(savepoint);
+        }
+        state.savepoints.len() as u64 - 1
     }
 
-    /// Undoes all writes since `savepoint`. Locks are retained.
+    /// Undoes all writes, locks and lock upgrades since `savepoint`, which remains valid. The escalated locks of a bulk
+    /// load are retained. An unknown savepoint is ignored.
     pub fn rollback_to(&self, savepoint: u64) {
-        self.state.lock().writes.rollback_to(savepoint);
+        let mut state = self.state.lock();
+        // A transaction that is committing or prepared must keep its locks.
+        if state.finished {
+            return;
+        }
+        let Some((writes, locks)) = state.savepoints.get(savepoint as usize).copied() else { return };
+        state.savepoints.truncate(savepoint as usize + 1);
+        state.writes.rollback_to(writes);
+        self.locks.rollback_to(locks);
     }
 
     /// Returns true if the transaction has written anything.

@@ -3,7 +3,10 @@
 //! A transaction that inserts a row locks its key. A transaction that inserts *or removes* a unique value locks that
 //! value. An insert therefore waits for a transaction that is removing the value, as in PostgreSQL, and uniqueness is
 //! checked against committed data only. The caller must lock the rows that it updates or deletes
-//! ([`TableCodec::lock_rows`]).
+//! ([`TableCodec::lock_rows`]), at least in `NoKeyExclusive` mode.
+//!
+//! Invariant: a row is deleted, or one of its unique keys is changed, only under an `Exclusive` lock.
+//! [`TableCodec::apply`] upgrades the caller's lock if necessary.
 
 use super::codec::{IndexCodec, IndexEntry, TableCodec};
 use super::key::describe;
@@ -166,6 +169,11 @@ impl TableCodec {
                 Change::Update { old, new } => {
                     let (from, to) = (self.key_of(fragment, old)?, self.key_of(fragment, new)?);
                     let new_key = from != to;
+                    if new_key
+                        || self.indexes.iter().any(|index| index.unique && indexed_values_differ(index, old, new))
+                    {
+                        self.lock_key(context, 0, &from, LockMode::Exclusive).await?;
+                    }
                     for index in self.indexes.iter().filter(|index| new_key || indexed_values_differ(index, old, new)) {
                         self.remove_entry(context, index, old, &from).await?;
                     }
@@ -176,6 +184,7 @@ impl TableCodec {
                 }
                 Change::Delete(row) => {
                     let key = self.key_of(fragment, row)?;
+                    self.lock_key(context, 0, &key, LockMode::Exclusive).await?;
                     for index in &self.indexes {
                         self.remove_entry(context, index, row, &key).await?;
                     }

@@ -4,6 +4,7 @@ mod durability;
 mod epochs;
 mod isolation;
 mod loads;
+mod lock_modes;
 mod locking;
 mod model;
 mod prepared;

@@ -80,10 +80,8 @@ async fn lock_chunk(
     mode: LockMode,
     wait: LockWait,
 ) -> Result<Vec<LockAttempt>> {
-    let clause = match mode {
-        LockMode::Shared => conn.flavor.share_lock_clause(),
-        LockMode::Exclusive => "FOR UPDATE",
-    };
+    // InnoDB has only shared and exclusive row locks.
+    let clause = if mode.is_shared() { conn.flavor.share_lock_clause() } else { "FOR UPDATE" };
     let clause = match wait {
         LockWait::Wait => clause.to_owned(),
         LockWait::NoWait => format!("{clause} NOWAIT"),
@@ -210,7 +208,7 @@ pub(super) async fn find_unique(
         acquire_value_locks(inner, &conn, &ValueLockRequest::new(layout, index, &[values.to_vec()]), mode).await?;
     }
     // A locking read sees the latest rows at every isolation level.
-    let lock_clause = if mode == LockMode::Shared { conn.flavor.share_lock_clause() } else { "FOR UPDATE" };
+    let lock_clause = if mode.is_shared() { conn.flavor.share_lock_clause() } else { "FOR UPDATE" };
     let sql = format!(
         "SELECT {} FROM {} WHERE {} {}",
         layout.columns,
@@ -288,7 +286,7 @@ async fn acquire_locks(
         "SELECT k FROM {} FORCE INDEX (PRIMARY) WHERE k IN ({}) ORDER BY k {}",
         inner.site.system.locks,
         vec!["?"; lock_ids.len()].join(", "),
-        if mode == LockMode::Shared { conn.flavor.share_lock_clause() } else { "FOR UPDATE" }
+        if mode.is_shared() { conn.flavor.share_lock_clause() } else { "FOR UPDATE" }
     );
     let rows = inner.record_failure(conn.query(&sql, integer_params(lock_ids.iter().copied())).await)?;
     if rows.len() == lock_ids.len() {

@@ -465,6 +465,13 @@ impl Branch for PostgresBranch {
             // the savepoint.
             state.connection.iter().for_each(|conn| conn.discard_deferred());
             state.reads.savepoint_rollbacks += 1;
+            // Other transactions may be waiting for the locks, so do not wait for the next statement.
+            if state.has_locks()
+                && let Some(conn) = state.connection.clone()
+                && let Some(command) = state.take_rollback_command()
+            {
+                conn.send_savepoint_rollback(&command, &self.0.site.rollbacks);
+            }
         }
         self.0.value_locks.clear_index_locks();
         self.0.last_write.clear();

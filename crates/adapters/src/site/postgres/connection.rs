@@ -415,7 +415,20 @@ impl SiteConnection {
 
     fn queue_rollback(&self) {
         let Some(rollback) = self.rollback.lock().take() else { return self.queue("ROLLBACK") };
-        if let Some(Ok(response)) = self.connection().client.simple_query_raw("ROLLBACK").now_or_never() {
+        self.queue_tracked("ROLLBACK", rollback);
+    }
+
+    /// Like [`SiteConnection::send`], for a rollback to a savepoint that may release locks.
+    pub(super) fn send_savepoint_rollback(&self, command: &str, rollbacks: &PendingRollbacks) {
+        let is_rolled_back = self.is_rolled_back.read();
+        if !*is_rolled_back {
+            self.queue_tracked(command, rollbacks.begin());
+            self.possible_failures.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn queue_tracked(&self, command: &str, rollback: RollbackGuard) {
+        if let Some(Ok(response)) = self.connection().client.simple_query_raw(command).now_or_never() {
             rollback.hold_until(response.try_for_each(|_| std::future::ready(Ok(()))).map(drop));
         }
     }

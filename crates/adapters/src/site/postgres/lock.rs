@@ -1,6 +1,6 @@
 //! Row locks and value locks at a PostgreSQL site.
 //!
-//! Row locks are the server's own (`FOR UPDATE`, `FOR SHARE`). A value lock protects an index value that may not exist
+//! Row locks are the server's own, in all four of its modes. A value lock protects an index value that may not exist
 //! yet. It is an advisory lock on the value's hash, so hash collisions only cause extra waiting. A transaction takes it
 //! when it looks a value up before writing it ([`find_unique`]) and when it writes the value ([`lock_unique_values`]).
 //!
@@ -53,6 +53,15 @@ pub(super) async fn lock(
     Ok(locked_rows)
 }
 
+fn locking_clause(mode: LockMode) -> &'static str {
+    match mode {
+        LockMode::KeyShared => "FOR KEY SHARE",
+        LockMode::Shared => "FOR SHARE",
+        LockMode::NoKeyExclusive => "FOR NO KEY UPDATE",
+        LockMode::Exclusive => "FOR UPDATE",
+    }
+}
+
 /// The result of trying to lock one row.
 struct LockAttempt {
     locked: bool,
@@ -71,10 +80,7 @@ async fn lock_chunk(
         keys.iter().map(|_| LockAttempt { locked: true, row: None, xmin: 0 }).collect();
     let clause = format!(
         "{} OF t{}",
-        match mode {
-            LockMode::Shared => "FOR SHARE",
-            LockMode::Exclusive => "FOR UPDATE",
-        },
+        locking_clause(mode),
         match wait {
             LockWait::Wait => "",
             LockWait::NoWait => " NOWAIT",
@@ -265,10 +271,9 @@ pub(super) async fn find_unique(
         layout.relation,
         layout.equality_condition(&positions, 1)
     );
-    let lock_strength = if mode == LockMode::Shared { "SHARE" } else { "UPDATE" };
     let params: Vec<Param<'_>> =
         positions.iter().zip(values).map(|(position, v)| Param(layout.ty(*position), v)).collect();
-    let locking_sql = format!("{sql} FOR {lock_strength}");
+    let locking_sql = format!("{sql} {}", locking_clause(mode));
     let lookup_sql = if inner.options.read_only { &sql } else { &locking_sql };
     let rows = inner.record_table_failure(layout, conn.query(lookup_sql, &with_pg_types(&params)).await)?;
     if let Some(row) = rows.first() {
@@ -351,11 +356,11 @@ async fn acquire_value_locks(
     let is_over_limit = inner.value_locks.add_and_check_limit(request.keys.len());
     // A shared lookup locks the rows that it finds and does not rely on a value being absent, so it can skip value
     // locks beyond the limit.
-    if request.keys.is_empty() || (is_over_limit && (request.is_locally_unique || mode == LockMode::Shared)) {
+    if request.keys.is_empty() || (is_over_limit && (request.is_locally_unique || mode.is_shared())) {
         return Ok(());
     }
     let function =
-        |mode| if mode == LockMode::Shared { "pg_advisory_xact_lock_shared" } else { "pg_advisory_xact_lock" };
+        |mode: LockMode| if mode.is_shared() { "pg_advisory_xact_lock_shared" } else { "pg_advisory_xact_lock" };
     let lock_whole_index = |mode| async move {
         let sql = format!("SELECT {}($1)", function(mode));
         inner.record_failure(conn.query(&sql, &[(&index_lock_key, Type::INT8)]).await).map(drop)

@@ -6,7 +6,7 @@ use super::RemoteNode;
 use super::branch_stream::{BranchResponse, BranchStream};
 use super::definitions::{NumberedDefinition, is_unknown_definition};
 use super::scan::Scan;
-use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request};
+use super::wire::{BranchStatus, Command, Definition, Outcome, ReplicaRef, Request, supported_lock_mode};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, Table, Timestamp, Value};
 use atoll_ports::digest::Digest;
@@ -156,6 +156,7 @@ impl Branch for RemoteBranch {
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
         self.node.peer.rollbacks.wait_before_locking(wait).await;
+        let mode = supported_lock_mode(mode, self.node.peer.protocol_version());
         self.call_for_replica(replica, |replica| Request::Lock(replica, Cow::Borrowed(keys), mode, wait)).await
     }
 
@@ -166,6 +167,7 @@ impl Branch for RemoteBranch {
         values: &[Value],
         mode: LockMode,
     ) -> Result<Option<Row>> {
+        let mode = supported_lock_mode(mode, self.node.peer.protocol_version());
         self.call_for_replica(replica, |replica| Request::FindUnique(replica, index, Cow::Borrowed(values), mode)).await
     }
 
@@ -248,6 +250,11 @@ impl Branch for RemoteBranch {
         // An unknown savepoint was created by another branch.
         let had_writes = usize::try_from(savepoint).ok().and_then(|index| state.savepoints.get(index).copied());
         state.status.writes = had_writes.unwrap_or(state.status.writes);
+        if state.status.locks {
+            self.stream.track_savepoint_rollback();
+        }
+        // Other transactions may be waiting for the locks, including those of a request that got no response.
+        self.stream.flush();
     }
 
     fn has_writes(&self) -> bool {

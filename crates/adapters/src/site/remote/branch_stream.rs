@@ -11,7 +11,9 @@
 
 use super::frames::{Inbox, Outbox};
 use super::peer::Peer;
-use super::wire::{self, BranchStatus, Command, Greeting, Notification, Request, SCAN_WINDOW, StreamHeader};
+use super::wire::{
+    self, BranchStatus, Command, Greeting, Notification, Request, SCAN_WINDOW, SiteRequest, StreamHeader,
+};
 use atoll_model::{Error, ErrorKind, Result, SiteId};
 use atoll_ports::site::BranchOptions;
 use atoll_ports::transport::RpcStream;
@@ -193,6 +195,26 @@ impl BranchStream {
         self.waiters.wake_by_ref();
     }
 
+    /// Tracks a queued rollback to a savepoint until the server has executed it. That command has no response, so it is
+    /// followed by a request that reads no rows.
+    pub(super) fn track_savepoint_rollback(self: &Arc<Self>) {
+        let Ok(number) = self.enqueue_request(Request::Site(SiteRequest::Read(vec![]))) else { return };
+        let stream = self.clone();
+        self.peer.rollbacks.begin().hold_until(async move {
+            // If the stream has failed, the transaction's next request reports the error.
+            let _ = stream.next_response(number).await;
+            stream.state.lock().responses.remove(&number);
+        });
+    }
+
+    /// Sends the queued commands of an established stream, as far as possible without blocking.
+    pub(super) fn flush(&self) {
+        let state = &mut *self.state.lock();
+        if matches!(state.stream_state, StreamState::Established(_)) {
+            self.advance(state);
+        }
+    }
+
     /// Returns the reason if the stream is closed.
     pub(super) fn close_reason(&self) -> Option<Error> {
         match &self.state.lock().stream_state {
@@ -204,11 +226,8 @@ impl BranchStream {
     /// Returns true unless the stream is closed. Polls the stream first, because only polling detects that the server
     /// has closed it.
     pub(super) fn is_usable(&self) -> bool {
-        let state = &mut *self.state.lock();
-        if matches!(state.stream_state, StreamState::Established(_)) {
-            self.advance(state);
-        }
-        !matches!(state.stream_state, StreamState::Closed(_))
+        self.flush();
+        !matches!(self.state.lock().stream_state, StreamState::Closed(_))
     }
 
     /// Returns true if no request has been queued yet.

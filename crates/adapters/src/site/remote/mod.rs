@@ -10,8 +10,8 @@
 //! | `server` | the server side |
 //!
 //! A read by key, a lock, a write and a commit each take one round trip. Beginning a branch, savepoints and rollbacks
-//! take none: they are sent with the next request or implied by closing the stream. Point reads of committed rows
-//! outside a transaction are batched on a shared stream.
+//! take none: they are sent with the next request, sent without waiting, or implied by closing the stream. Point reads
+//! of committed rows outside a transaction are batched on a shared stream.
 //!
 //! Invariants: every request carries the coordinator's epoch, and a node that has admitted a newer epoch rejects it
 //! with `CoordinatorChanged`. If a stream breaks, its branch is rolled back unless it is prepared. The client then

@@ -68,7 +68,7 @@ impl BackfillWriter<'_> {
         branch: &dyn Branch,
         keys: &[Vec<Value>],
     ) -> Result<Vec<Option<Row>>> {
-        let locked = branch.lock(replica, keys, LockMode::Exclusive, LockWait::Wait).await?;
+        let locked = branch.lock(replica, keys, LockMode::NoKeyExclusive, LockWait::Wait).await?;
         let mut rows = Vec::with_capacity(keys.len());
         for (locked, key) in locked.into_iter().zip(keys) {
             rows.push(match locked.row {

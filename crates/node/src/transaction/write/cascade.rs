@@ -1,6 +1,6 @@
 //! The parent side of foreign keys: checks and referential actions when a referenced row is deleted, updated or moved.
 //!
-//! A transaction that writes a child row holds a shared lock on the parent row until it ends. A transaction that
+//! A transaction that writes a child row holds a key share lock on the parent row until it ends. A transaction that
 //! deletes the parent or changes its key holds an exclusive lock. Once the parent has been written, every child is
 //! therefore either committed or written by this transaction.
 //!
@@ -125,7 +125,9 @@ impl Cascades<'_> {
         depth: usize,
     ) -> Result<()> {
         let child = children.child;
-        let child_rows = search.rows(table, children, values, parent_change.from, LockMode::Exclusive).await?;
+        let deletes = action == ReferentialAction::Cascade && parent_change.new.is_none();
+        let mode = if deletes { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
+        let child_rows = search.rows(table, children, values, parent_change.from, mode).await?;
         let mut changes = Vec::with_capacity(child_rows.len());
         for (from, old) in child_rows {
             let replacement = match (action, &parent_change.new) {

@@ -1,6 +1,7 @@
 //! The holders and waiters of one key.
 //!
-//! Invariant: no two holders conflict, and waiters are served from the front.
+//! Invariant: no two holders conflict, and a request waits only while it has a blocker that the deadlock detector can
+//! see. A request therefore passes the waiters that it does not conflict with.
 
 use super::{Holder, LockMode};
 use std::collections::VecDeque;
@@ -10,6 +11,8 @@ pub(super) struct Waiter {
     pub(super) ticket: u64,
     pub(super) owner: Holder,
     pub(super) mode: LockMode,
+    /// True if the owner already holds the key in a weaker mode.
+    pub(super) is_upgrade: bool,
     pub(super) granted: oneshot::Sender<()>,
 }
 
@@ -44,9 +47,35 @@ impl Queue {
         self.first.is_none() && self.waiters.is_empty()
     }
 
-    /// Returns true if granting `mode` to `owner` does not conflict with the other holders.
-    pub(super) fn compatible(&self, owner: Holder, mode: LockMode) -> bool {
-        self.holders().all(|(o, m)| *o == owner || !mode.conflicts(*m))
+    /// Returns the owners that block a request at `position` in the queue.
+    fn blockers_at(
+        &self,
+        position: usize,
+        owner: Holder,
+        mode: LockMode,
+        is_upgrade: bool,
+    ) -> impl Iterator<Item = Holder> {
+        let ahead = self.waiters.iter().take(if is_upgrade { 0 } else { position });
+        let requests = self.holders().copied().chain(ahead.map(|waiter| (waiter.owner, waiter.mode)));
+        requests.filter(move |(o, m)| *o != owner && mode.conflicts(*m)).map(|(o, _)| o)
+    }
+
+    /// Returns true if a new request need not wait.
+    pub(super) fn can_grant(&self, owner: Holder, mode: LockMode, is_upgrade: bool) -> bool {
+        self.blockers_at(self.waiters.len(), owner, mode, is_upgrade).next().is_none()
+    }
+
+    /// Adds a waiter. Upgrades are queued in arrival order, ahead of all other requests.
+    pub(super) fn enqueue(&mut self, waiter: Waiter) {
+        let position = self.waiters.partition_point(|ahead| ahead.is_upgrade || !waiter.is_upgrade);
+        self.waiters.insert(position, waiter);
+    }
+
+    /// Weakens the lock of `owner`, if it still holds one.
+    pub(super) fn downgrade(&mut self, owner: Holder, mode: LockMode) {
+        if let Some((_, held)) = self.first.iter_mut().chain(&mut self.others).find(|(o, _)| *o == owner) {
+            *held = (*held).min(mode);
+        }
     }
 
     pub(super) fn hold(&mut self, owner: Holder, mode: LockMode) {
@@ -59,19 +88,18 @@ impl Queue {
         }
     }
 
-    /// Grants the lock to waiters from the front for as long as they are compatible.
+    /// Grants the lock to every waiter that has no blocker, starting from the front.
     pub(super) fn grant(&mut self) {
-        while let Some(next) = self.waiters.front() {
+        let mut position = 0;
+        while let Some(next) = self.waiters.get(position) {
+            let is_blocked = self.blockers_at(position, next.owner, next.mode, next.is_upgrade).next().is_some();
             if next.granted.is_closed() {
-                self.waiters.pop_front();
-                continue;
-            }
-            if !self.compatible(next.owner, next.mode) {
-                return;
-            }
-            if let Some(next) = self.waiters.pop_front() {
+                self.waiters.remove(position);
+            } else if is_blocked {
+                position += 1;
+            } else if let Some(next) = self.waiters.remove(position) {
                 self.hold(next.owner, next.mode);
-                // If the receiver was just dropped, the lock stays held until its owner releases all locks.
+                // If the receiver was just dropped, the lock stays held until its owner releases it.
                 let _ = next.granted.send(());
             }
         }
@@ -80,10 +108,7 @@ impl Queue {
     /// Appends the IDs of the owners that block `owner` in this queue.
     pub(super) fn blockers(&self, owner: u64, out: &mut Vec<u64>) {
         for (position, waiter) in self.waiters.iter().enumerate().filter(|(_, w)| w.owner.id == owner) {
-            let holders = self.holders().filter(|(o, m)| o.id != owner && waiter.mode.conflicts(*m)).map(|(o, _)| o.id);
-            let ahead =
-                self.waiters.iter().take(position).filter(|w| w.owner.id != owner && waiter.mode.conflicts(w.mode));
-            out.extend(holders.chain(ahead.map(|w| w.owner.id)));
+            out.extend(self.blockers_at(position, waiter.owner, waiter.mode, waiter.is_upgrade).map(|o| o.id));
         }
     }
 }

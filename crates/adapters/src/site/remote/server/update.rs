@@ -15,7 +15,7 @@ pub(super) async fn update_row(
     key: Vec<Value>,
     assignments: &[(usize, SiteExpr)],
 ) -> Result<bool> {
-    let mut locked = branch.lock(replica, &[key], LockMode::Exclusive, LockWait::Wait).await?;
+    let mut locked = branch.lock(replica, &[key], LockMode::NoKeyExclusive, LockWait::Wait).await?;
     let Some(old) = locked.pop().and_then(|locked| locked.row) else { return Ok(false) };
     let mut new = old.clone();
     for (position, expr) in assignments {

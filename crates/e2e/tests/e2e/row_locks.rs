@@ -1,0 +1,170 @@
+//! Tests of the row lock modes, and of the release of row locks by `ROLLBACK TO SAVEPOINT`.
+//!
+//! The common scenarios also run on PostgreSQL, which validates their expectations.
+
+use atoll_e2e::cluster::Cluster;
+use atoll_e2e::server::{Atoll, PostgreSql, Server};
+use atoll_e2e::sql_helpers::{await_query_result, connect, expect_sql_error, rows, run};
+use atoll_e2e::wire::Client;
+
+/// From weakest to strongest.
+const MODES: [&str; 4] = ["KEY SHARE", "SHARE", "NO KEY UPDATE", "UPDATE"];
+const ATOLL_WAITS: &str = "SELECT count(*) > 0 FROM atoll.waits";
+const INSERT_CHILD: &str = "INSERT INTO child VALUES (1, 1)";
+
+fn lock(id: u32, mode: &str) -> String {
+    format!("SELECT id FROM parent WHERE id = {id} FOR {mode}")
+}
+
+fn create_tables(server: &dyn Server, placement: &str) {
+    let mut client = connect(server);
+    run(&mut client, &format!("CREATE TABLE parent (id int PRIMARY KEY, code int UNIQUE, n int) {placement}"));
+    run(&mut client, "CREATE TABLE child (id int PRIMARY KEY, parent_id int REFERENCES parent (id))");
+    run(&mut client, "INSERT INTO parent VALUES (1, 1, 0), (2, 2, 0)");
+}
+
+/// Checks whether a statement waits for a lock, and rolls it back.
+fn assert_blocked(client: &mut Client, sql: &str, is_blocked: bool) {
+    run(client, if is_blocked { "SET lock_timeout = '50ms'" } else { "SET lock_timeout = '20s'" });
+    run(client, "BEGIN");
+    if is_blocked {
+        assert_eq!(expect_sql_error(client, sql).0, "55P03", "{sql}");
+    } else {
+        run(client, sql);
+    }
+    run(client, "ROLLBACK");
+}
+
+/// Runs `sql` in a new session, and calls `release` once the query `waits` reports that it is blocked.
+fn run_until_released(server: &dyn Server, sql: &str, waits: &str, release: impl FnOnce()) {
+    let (mut client, mut observer) = (connect(server), connect(server));
+    run(&mut client, "SET lock_timeout = '20s'");
+    std::thread::scope(|scope| {
+        scope.spawn(move || run(&mut client, sql));
+        await_query_result(&mut observer, waits, &["t"]);
+        release();
+    });
+}
+
+fn statements_take_their_modes(server: &dyn Server) {
+    let (mut holder, mut other) = (connect(server), connect(server));
+    let writes = [
+        (0, INSERT_CHILD),
+        (2, "UPDATE parent SET n = n + 1 WHERE id = 1"),
+        (2, "UPDATE parent SET n = 5, code = 1 WHERE id < 2"),
+        (3, "UPDATE parent SET code = 9 WHERE id = 1"),
+        (3, "UPDATE parent SET id = 9 WHERE id = 1"),
+        (3, "DELETE FROM parent WHERE id = 1"),
+    ];
+    let mut statements: Vec<(usize, String)> = MODES.into_iter().map(|mode| lock(1, mode)).enumerate().collect();
+    statements.extend(writes.map(|(strength, sql)| (strength, sql.to_owned())));
+    for (held, first) in &statements {
+        println!("holding: {first}");
+        run(&mut holder, "BEGIN");
+        run(&mut holder, first);
+        for (requested, second) in &statements {
+            // Two inserts of the same child row conflict on that row.
+            let is_duplicate = first == INSERT_CHILD && second == INSERT_CHILD;
+            assert_blocked(&mut other, second, held + requested >= 3 || is_duplicate);
+        }
+        run(&mut holder, "ROLLBACK");
+    }
+}
+
+fn rollback_to_savepoint_releases_locks(server: &dyn Server, waits: &str) {
+    let (mut holder, mut other) = (connect(server), connect(server));
+    for sql in ["BEGIN", "SAVEPOINT a", &lock(1, "SHARE"), "SAVEPOINT b", "UPDATE parent SET n = 7"] {
+        run(&mut holder, sql);
+    }
+    run_until_released(server, &lock(2, "UPDATE"), waits, || run(&mut holder, "ROLLBACK TO b"));
+    assert_blocked(&mut other, &lock(1, "SHARE"), false);
+    assert_blocked(&mut other, &lock(1, "NO KEY UPDATE"), true);
+    run(&mut holder, "ROLLBACK TO a");
+    assert_eq!(rows(&mut other, &lock(1, "UPDATE SKIP LOCKED")), ["1"]);
+    // The parent's site takes part in the commit, although it no longer holds a lock.
+    run(&mut holder, "INSERT INTO child VALUES (2, NULL)");
+    run(&mut holder, "COMMIT");
+    assert_eq!(rows(&mut other, "SELECT id FROM child"), ["2"]);
+}
+
+fn read_only_transaction_cannot_lock(server: &dyn Server) {
+    let mut client = connect(server);
+    for sql in MODES.into_iter().flat_map(|mode| [lock(1, mode), lock(99, mode)]) {
+        run(&mut client, "BEGIN READ ONLY");
+        assert_eq!(expect_sql_error(&mut client, &sql).0, "25006", "{sql}");
+        run(&mut client, "ROLLBACK");
+    }
+}
+
+fn run_scenarios(server: &dyn Server, placement: &str, waits: &str) {
+    create_tables(server, placement);
+    rollback_to_savepoint_releases_locks(server, waits);
+    statements_take_their_modes(server);
+    read_only_transaction_cannot_lock(server);
+}
+
+fn moving_parent_excludes_child_inserts(server: &dyn Server, site: &str) {
+    let (mut holder, mut other) = (connect(server), connect(server));
+    for sql in [
+        "CREATE TABLE users (id int PRIMARY KEY, region text, n int) PARTITION BY LIST (region)",
+        &format!("CREATE TABLE east PARTITION OF users FOR VALUES IN ('east') TABLESPACE {site}"),
+        "CREATE TABLE west PARTITION OF users FOR VALUES IN ('west') TABLESPACE main",
+        "CREATE TABLE posts (id int PRIMARY KEY, uid int) WITH (colocate_with = 'users', colocate_on = 'uid')",
+        "INSERT INTO users VALUES (1, 'east', 0)",
+        "BEGIN",
+        "INSERT INTO posts VALUES (1, 1)",
+    ] {
+        run(&mut holder, sql);
+    }
+    run(&mut other, "UPDATE users SET n = 1 WHERE id = 1");
+    let move_west = "UPDATE users SET region = 'west' WHERE id = 1";
+    run_until_released(server, move_west, ATOLL_WAITS, || run(&mut holder, "COMMIT"));
+    let joined = "SELECT p.id FROM posts p JOIN users u ON u.id = p.uid WHERE u.region = 'west'";
+    assert_eq!(rows(&mut other, joined), ["1"]);
+    run(&mut holder, "BEGIN");
+    run(&mut holder, "UPDATE users SET region = 'east' WHERE id = 1");
+    assert_blocked(&mut other, "INSERT INTO posts VALUES (2, 1)", true);
+}
+
+#[test]
+fn on_postgresql() {
+    run_scenarios(&PostgreSql::start(), "", "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted");
+}
+
+#[test]
+fn on_embedded_sites() {
+    let atoll = Atoll::start();
+    run(&mut connect(&atoll), "CREATE SITE s1 ENGINE embedded");
+    run_scenarios(&atoll, "WITH (fragments = 4, sites = 'main, s1')", ATOLL_WAITS);
+    moving_parent_excludes_child_inserts(&atoll, "s1");
+}
+
+#[test]
+fn on_another_node() {
+    let cluster = Cluster::start(2);
+    run_scenarios(cluster.node(1), "WITH (sites = 'node2')", ATOLL_WAITS);
+    moving_parent_excludes_child_inserts(cluster.node(1), "node2");
+}
+
+#[test]
+fn on_a_postgresql_site() {
+    let (postgres, atoll) = (PostgreSql::start(), Atoll::start());
+    run(&mut connect(&atoll), &format!("CREATE SITE s1 ENGINE postgres OPTIONS (url '{}')", postgres.url()));
+    run_scenarios(&atoll, "WITH (sites = 's1')", ATOLL_WAITS);
+    moving_parent_excludes_child_inserts(&atoll, "s1");
+}
+
+#[test]
+fn replica_group_takes_the_stronger_modes() {
+    let atoll = Atoll::start();
+    let mut holder = connect(&atoll);
+    for member in ["m1", "m2", "m3"] {
+        run(&mut holder, &format!("CREATE SITE {member} ENGINE embedded"));
+    }
+    run(&mut holder, "CREATE SITE s1 ENGINE quorum OPTIONS (members 'm1, m2, m3')");
+    create_tables(&atoll, "WITH (sites = 's1')");
+    rollback_to_savepoint_releases_locks(&atoll, ATOLL_WAITS);
+    run(&mut holder, "BEGIN");
+    run(&mut holder, INSERT_CHILD);
+    assert_blocked(&mut connect(&atoll), &lock(1, "NO KEY UPDATE"), true);
+}

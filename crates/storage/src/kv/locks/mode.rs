@@ -1,0 +1,28 @@
+//! Lock modes, which have the conflict table of PostgreSQL's row locks.
+//!
+//! Invariant: a mode conflicts with everything that a weaker mode conflicts with. An owner therefore holds only the
+//! strongest mode that it has requested.
+
+/// Strength of a lock, from weakest to strongest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum LockMode {
+    /// Conflicts only with `Exclusive`.
+    KeyShared,
+    /// Conflicts with `NoKeyExclusive` and `Exclusive`.
+    Shared,
+    /// Conflicts with every mode except `KeyShared`.
+    NoKeyExclusive,
+    /// Conflicts with every mode.
+    Exclusive,
+}
+
+impl LockMode {
+    pub(super) fn conflicts(self, other: LockMode) -> bool {
+        match self {
+            LockMode::KeyShared => other == LockMode::Exclusive,
+            LockMode::Shared => other >= LockMode::NoKeyExclusive,
+            LockMode::NoKeyExclusive => other >= LockMode::Shared,
+            LockMode::Exclusive => true,
+        }
+    }
+}
