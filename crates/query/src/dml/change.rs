@@ -105,6 +105,7 @@ fn bind_update(
         with: with.map(ToString::to_string),
         table,
         alias,
+        lock_mode: LockMode::NoKeyExclusive,
         from: from_items_sql(from),
         selection: statement.selection.clone(),
         values: assignments.iter().filter_map(|(_, e)| e.as_ref().map(|e| e.to_string())).collect(),
@@ -131,6 +132,7 @@ fn bind_delete(catalog: &Catalog, statement: &Delete, with: Option<&With>) -> Re
         with: with.map(ToString::to_string),
         table,
         alias,
+        lock_mode: LockMode::Exclusive,
         from: from_items_sql(using),
         selection: statement.selection.clone(),
         values: vec![],
@@ -337,6 +339,7 @@ struct TargetQuery {
     with: Option<String>,
     table: Arc<Table>,
     alias: String,
+    lock_mode: LockMode,
     from: String,
     selection: Option<Expr>,
     values: Vec<String>,
@@ -423,7 +426,7 @@ impl TargetQuery {
                 pairs.find_map(|(x, y)| x.compare(y).filter(|o| o.is_ne())).unwrap_or(std::cmp::Ordering::Equal)
             });
             let fragment = FragmentRef { table: self.table.clone(), position: fragment_index };
-            let locked = cx.txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+            let locked = cx.txn.lock(&fragment, &keys, self.lock_mode, LockWait::Wait).await?;
             changed |= locked.iter().any(|l| l.changed);
         }
         Ok(changed)

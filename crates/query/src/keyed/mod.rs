@@ -196,9 +196,9 @@ impl Plan {
         key: Vec<Value>,
     ) -> Result<Option<Row>> {
         let keys = [key];
+        let mode = if matches!(self.action, Action::Delete) { LockMode::Exclusive } else { LockMode::NoKeyExclusive };
         for fragment_index in candidates {
-            let mut locked =
-                txn.lock(&self.fragment(fragment_index), &keys, LockMode::Exclusive, LockWait::Wait).await?;
+            let mut locked = txn.lock(&self.fragment(fragment_index), &keys, mode, LockWait::Wait).await?;
             if let Some(row) = locked.pop().and_then(|l| l.row) {
                 return Ok(Some(row));
             }

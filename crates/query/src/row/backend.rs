@@ -206,7 +206,12 @@ impl Backend for TransactionBackend<'_> {
 
     async fn lock(&mut self, table: &algebra::Table, id: &RowId, request: LockRequest) -> Result<Locked> {
         let (table, (position, key)) = (self.plan.table(table)?, row_id::decode(id)?);
-        let mode = if request.strength <= LockStrength::Share { LockMode::Shared } else { LockMode::Exclusive };
+        let mode = match request.strength {
+            LockStrength::KeyShare => LockMode::KeyShared,
+            LockStrength::Share => LockMode::Shared,
+            LockStrength::NoKeyUpdate => LockMode::NoKeyExclusive,
+            LockStrength::Update => LockMode::Exclusive,
+        };
         let wait = match request.wait {
             algebra::LockWait::Block => LockWait::Wait,
             algebra::LockWait::SkipLocked => LockWait::SkipLocked,

@@ -37,6 +37,9 @@ impl TableChanges {
 
     /// Locks the rows whose latest version is unknown, and reads it. Returns false if one of them has changed.
     pub(super) async fn lock(&mut self, txn: &dyn Transaction) -> Result<bool> {
+        // The write upgrades the lock of each row that needs it.
+        let updates = self.changed.iter().any(|change| change.assigned.is_some());
+        let mode = if updates { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
         let mut by_fragment: BTreeMap<usize, Vec<(Vec<Value>, &mut Change)>> = BTreeMap::new();
         for change in self.changed.iter_mut().filter(|change| change.old.is_none()) {
             let (position, key) = row_id::decode(&change.id)?;
@@ -50,7 +53,7 @@ impl TableChanges {
             });
             let (keys, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
             let fragment = FragmentRef { table: self.table.clone(), position };
-            let rows = txn.lock(&fragment, &keys, LockMode::Exclusive, LockWait::Wait).await?;
+            let rows = txn.lock(&fragment, &keys, mode, LockWait::Wait).await?;
             for (change, locked) in changes.into_iter().zip(rows) {
                 is_unchanged &= !locked.changed && locked.row.is_some();
                 change.old = locked.row;

@@ -57,6 +57,9 @@ pub(crate) struct RunContext {
 /// Any error from evaluation, locking, constraint checks or writing.
 pub(crate) async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     let (columns, tag) = (plan.columns.clone(), tag(plan.algebra.command));
+    if plan.locks_rows && cx.txn.options().read_only {
+        return Err(Error::new(ErrorKind::ReadOnlyTransaction, "cannot lock rows in a read-only transaction"));
+    }
     if plan.writes_or_locks() {
         let rows = run_to_completion(plan, &cx, &parameters).await?;
         return Ok(match plan.algebra.output {
