@@ -16,9 +16,13 @@ usage: atoll-sqltest serve PORT
        atoll-sqltest matrix ADDRESS [--filter TEXT] [--limit CASES] [--seed NUMBER]
        atoll-sqltest syntax ADDRESS FILE...
        atoll-sqltest random ADDRESS [--programs COUNT] [--seed NUMBER]
+                            [--server ATOLL_ADDRESS [--set SQL] [--table-options SQL]]
 
 ADDRESS is the IP address and port of a PostgreSQL 15 that trusts the user postgres, such as 127.0.0.1:5432.
-A comparison creates a database there, and drops it at the end.";
+A comparison creates a database there, and drops it at the end.
+
+ATOLL_ADDRESS is the IP address and port of an Atoll server that trusts the user atoll. Its tables t0, t1 and t2
+are dropped. Only that server runs the SET statements of --set, and CREATE TABLE with --table-options appended.";
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -48,9 +52,19 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
             syntax::run(&Reference::create(parse(address)?)?, &scripts)?
         }
         ["random", address, rest @ ..] => {
-            let [programs, seed] = options(rest, [("--programs", "200"), ("--seed", "1")])?;
+            let known =
+                [("--programs", "200"), ("--seed", "1"), ("--server", ""), ("--set", ""), ("--table-options", "")];
+            let [programs, seed, server, settings, table_options] = options(rest, known)?;
             let (programs, seed): (u64, u64) = (parse(programs)?, parse(seed)?);
-            random::run(&Reference::create(parse(address)?)?, seed..seed.saturating_add(programs))?
+            let seeds = seed..seed.saturating_add(programs);
+            match (server, settings, table_options) {
+                ("", "", "") => random::run(&Reference::create(parse(address)?)?, seeds)?,
+                ("", ..) => return Err("--set and --table-options require --server".into()),
+                _ => {
+                    let target = random::Target { address: parse(server)?, settings, table_options };
+                    random::run_on_server(&Reference::create(parse(address)?)?, target, seeds)?
+                }
+            }
         }
         _ => return Err(USAGE.into()),
     };

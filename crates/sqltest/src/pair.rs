@@ -1,4 +1,4 @@
-//! Runs statements on PostgreSQL and on the test database, and compares the results.
+//! Runs statements on PostgreSQL and on the test database or an Atoll server, and compares the results.
 //!
 //! Invariant: the comparison is exact. It covers the text of each value, the names and types of the columns, the
 //! command tag, and the SQLSTATE.
@@ -22,11 +22,11 @@ pub(crate) fn statement(sql: String) -> Statement {
     Statement { sql, atoll_statements: None, parameters: None, ordered: false, rolled_back: false }
 }
 
-/// A connection to a test database of its own.
+/// A connection to a test database of its own, or to an Atoll server.
 struct Candidate {
     client: Client,
     pushes_down: bool,
-    _server: TestServer,
+    _server: Option<TestServer>,
 }
 
 pub(crate) struct Pair {
@@ -44,9 +44,21 @@ impl Pair {
             let server = TestServer::start(0)?;
             let mut client = server.connect()?;
             client.query(&format!("SET {OPTIMIZE_SETTING} = '{}'", if pushes_down { "on" } else { "off" }))?;
-            candidates.push(Candidate { client, pushes_down, _server: server });
+            candidates.push(Candidate { client, pushes_down, _server: Some(server) });
         }
         Ok(Pair { reference: reference.connect()?, candidates, settings: String::new() })
+    }
+
+    /// Compares PostgreSQL with the server that `client` is connected to.
+    pub fn with_client(reference: &Reference, client: Client) -> Result<Self, Error> {
+        let candidates = vec![Candidate { client, pushes_down: true, _server: None }];
+        Ok(Pair { reference: reference.connect()?, candidates, settings: String::new() })
+    }
+
+    /// Returns false if a transaction is open, or has failed, on only some of the servers.
+    pub fn has_same_transaction_status(&self) -> bool {
+        let expected = self.reference.transaction_status();
+        self.candidates.iter().all(|candidate| candidate.client.transaction_status() == expected)
     }
 
     /// Runs SQL that must succeed on all servers.
@@ -72,12 +84,14 @@ impl Pair {
     }
 
     fn run(&mut self, statement: &Statement, may_be_unsupported: bool) -> Result<Verdict, Error> {
-        let results = self.candidates.iter_mut().map(|candidate| run_on(&mut candidate.client, statement));
+        let atoll_sql = statement.atoll_statements.as_ref().map(|statements| statements.join("; "));
+        let atoll_sql = atoll_sql.as_deref().unwrap_or(&statement.sql);
+        let results = self.candidates.iter_mut().map(|candidate| run_on(&mut candidate.client, statement, atoll_sql));
         let results = results.collect::<Result<Vec<_>, _>>()?;
         if may_be_unsupported && results.iter().all(|result| result.sqlstate() == Some("0A000")) {
             return Ok(Verdict::Skipped);
         }
-        let expected = run_on(&mut self.reference, statement)?;
+        let expected = run_on(&mut self.reference, statement, &statement.sql)?;
         if expected.is_inconclusive() {
             return Ok(Verdict::Skipped);
         }
@@ -109,13 +123,14 @@ enum Outcome {
     },
 }
 
-fn run_on(client: &mut Client, statement: &Statement) -> Result<Outcome, Error> {
+/// Runs a statement. `sql` is its text for this server.
+fn run_on(client: &mut Client, statement: &Statement, sql: &str) -> Result<Outcome, Error> {
     if statement.rolled_back {
         client.query("BEGIN")?;
     }
     let result = match &statement.parameters {
-        Some(values) => client.execute(&statement.sql, &values.iter().map(Option::as_deref).collect::<Vec<_>>()),
-        None => client.query(&statement.sql),
+        Some(values) => client.execute(sql, &values.iter().map(Option::as_deref).collect::<Vec<_>>()),
+        None => client.query(sql),
     };
     let outcome = match result {
         Ok(mut reply) => {

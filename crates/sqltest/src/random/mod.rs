@@ -1,17 +1,20 @@
 //! Runs generated statements on PostgreSQL and on the test database, with and without optimization.
+//! [`run_on_server`] runs the same statements on an Atoll server.
 //!
 //! Three generators take turns: the two of the end-to-end tests, and the one in this module, which covers the rest of
 //! the query language.
 //!
 //! Invariant: a generated statement has one correct result. It depends neither on the order in which rows are read nor
 //! on which of two equal values is kept, and no run-time error depends on the plan. Some statements are invalid, and
-//! then the SQLSTATE is compared.
+//! then the SQLSTATE is compared. The tables have only types and values that a server stores exactly: `numeric` has a
+//! declared scale, and there are no arrays, NaNs or infinities.
 
 mod change;
 mod expr;
 mod from;
 mod generator;
 mod query;
+mod remote;
 mod window;
 
 use crate::pair::{Pair, runnable, statement};
@@ -23,7 +26,10 @@ use atoll_e2e::wire::Error;
 use generator::Generator;
 use std::ops::Range;
 
+pub use remote::{Target, run_on_server};
+
 const STATEMENTS_PER_PROGRAM: usize = 60;
+const DROP_TABLES: &str = "DROP TABLE IF EXISTS t0, t1, t2";
 
 /// Runs one program for each seed, up to its first difference. The first few differences are minimized.
 ///
@@ -35,7 +41,7 @@ pub fn run(reference: &Reference, seeds: Range<u64>) -> Result<Report, Error> {
     for seed in seeds {
         let program = program(seed);
         // The previous program may have stopped inside a transaction.
-        pair.run_everywhere("ROLLBACK; DROP TABLE IF EXISTS t0, t1, t2")?;
+        pair.run_everywhere(&format!("ROLLBACK; {DROP_TABLES}"))?;
         for (index, statement) in program.statements.iter().enumerate() {
             let mut example = match pair.compare(statement)? {
                 Verdict::Different(example) => format!("{}\n{example}", script(&program.statements[..index])),
@@ -83,11 +89,15 @@ fn typed_statements(seed: u64) -> Vec<Statement> {
     statements
 }
 
+/// Returns true if a statement can have a lasting effect. A WITH that changes rows is always rolled back.
+fn is_lasting(statement: &Statement) -> bool {
+    let is_query = ["SELECT", "WITH", "("].iter().any(|start| statement.sql.starts_with(*start));
+    !statement.rolled_back && !is_query
+}
+
 /// Returns the statements that have a lasting effect, as SQL.
 fn script(statements: &[Statement]) -> String {
-    let is_query =
-        |statement: &Statement| ["SELECT", "WITH", "("].iter().any(|start| statement.sql.starts_with(*start));
-    let lasting = statements.iter().filter(|statement| !statement.rolled_back && !is_query(statement));
+    let lasting = statements.iter().filter(|statement| is_lasting(statement));
     lasting.map(runnable).collect::<Vec<_>>().join("\n")
 }
 
@@ -103,11 +113,7 @@ fn minimize(reference: &Reference, program: &Program, statement_index: usize) ->
     Ok(match shorter.statements.split_last() {
         Some((last, setup)) if !difference.description.is_empty() => {
             let results = difference.description.replace('\n', "\n-- ");
-            format!(
-                "\n-- Minimized:\nDROP TABLE IF EXISTS t0, t1, t2;\n{}\n{}\n-- {results}",
-                script(setup),
-                runnable(last)
-            )
+            format!("\n-- Minimized:\n{DROP_TABLES};\n{}\n{}\n-- {results}", script(setup), runnable(last))
         }
         _ => String::new(),
     })
