@@ -90,7 +90,7 @@ enum Benchmark {
     All,
     /// Point reads and TPC-B with PostgreSQL's own pgbench
     Pgbench,
-    /// Typical web queries that read a few rows of three small tables
+    /// Typical web queries that read a few rows of three small tables, on one site and on three
     Everyday,
     /// COPY of the demo's reads
     Copy,
@@ -201,7 +201,7 @@ async fn measure(args: &BenchArgs, host: Host) -> Result<bool, BenchError> {
         }
         let tables = match benchmark {
             Benchmark::Pgbench => pgbench::run(server_pair, &pgbench).await.map(|table| vec![table]),
-            Benchmark::Everyday => everyday::run(server_pair, &pgbench).await.map(|table| vec![table]),
+            Benchmark::Everyday => everyday::run(server_pair, &pgbench).await,
             Benchmark::Copy => copy::run(server_pair, "", args.copy_scale, args.rounds).await.map(|table| vec![table]),
             Benchmark::Events => events::run(server_pair, args.rounds).await.map(|table| vec![table]),
             Benchmark::Kafka => kafka::run(&pgbench).await.map(|table| vec![table]),
