@@ -256,7 +256,7 @@ kinds! {
     NoActiveTransaction = "25P01", "no_active_sql_transaction";
     /// The statement cannot run inside a transaction block.
     ActiveTransaction = "25001", "active_sql_transaction";
-    /// A write or a row lock in a read-only transaction.
+    /// A write in a read-only transaction.
     ReadOnlyTransaction = "25006", "read_only_sql_transaction";
     /// A site is unreachable, or its replicas are currently unavailable.
     SiteUnavailable = "08006", "site_unavailable";

@@ -58,7 +58,8 @@ pub(crate) fn cast_to_sql_type(column: &ArrayRef, ty: &SqlType) -> Result<ArrayR
         .map_err(|e| Error::new(ErrorKind::CannotCoerce, format!("cannot read {} as {ty}: {e}", column.data_type())))
 }
 
-fn read(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
+/// Reads one element of an array that has the Arrow type for `ty`.
+pub(crate) fn read(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
     match ty {
         // The elements' Arrow type may differ from the one for the declared item type.
         SqlType::Array(item) if !array.is_null(index) => {
@@ -100,7 +101,8 @@ pub(crate) fn to_batch(schema: &SchemaRef, types: &[SqlType], rows: &[impl AsRef
         .map_err(|e| Error::internal(format!("rows do not match their schema: {e}")))
 }
 
-fn build<'a>(ty: &SqlType, len: usize, values: impl Iterator<Item = &'a Value>) -> Result<ArrayRef> {
+/// Builds an array from `len` values of a type.
+pub(crate) fn build<'a>(ty: &SqlType, len: usize, values: impl Iterator<Item = &'a Value>) -> Result<ArrayRef> {
     macro_rules! with {
         ($builder:expr, $($variant:ident)|+) => {{
             let mut builder = $builder;

@@ -41,6 +41,7 @@ impl<'a> Deployment<'a> {
         limit_locks_only_returned_rows(self);
         cursor_locks_only_fetched_rows(self);
         blocked_lock_sees_the_new_version(self);
+        upsert_by_unique_key_waits_for_update(self);
         workers_take_each_job_once(self);
         concurrent_increments_are_not_lost(self);
     }
@@ -173,6 +174,20 @@ fn blocked_lock_sees_the_new_version(deployment: &Deployment<'_>) {
         ("DELETE FROM blocked WHERE id = 3", first_pending, "4,0"),
     ] {
         assert_eq!(deployment.run_blocked(change, query), [expected], "{change}");
+    }
+}
+
+fn upsert_by_unique_key_waits_for_update(deployment: &Deployment<'_>) {
+    let mut client = deployment.connect();
+    run(
+        &mut client,
+        &format!("CREATE TABLE named (id int PRIMARY KEY, name text UNIQUE, n int) {}", deployment.placement),
+    );
+    run(&mut client, "INSERT INTO named VALUES (1, 'a', 0)");
+    // The second source may have many rows, so it takes another path.
+    for (source, expected) in [("VALUES (2, 'a', 0)", "11"), ("SELECT 2, name, 0 FROM named", "22")] {
+        let upsert = format!("INSERT INTO named {source} ON CONFLICT (name) DO UPDATE SET n = named.n + 1 RETURNING n");
+        assert_eq!(deployment.run_blocked("UPDATE named SET n = n + 10 WHERE id = 1", &upsert), [expected], "{source}");
     }
 }
 

@@ -87,20 +87,10 @@ fn rollback_to_savepoint_releases_locks(server: &dyn Server, waits: &str) {
     assert_eq!(rows(&mut other, "SELECT id FROM child"), ["2"]);
 }
 
-fn read_only_transaction_cannot_lock(server: &dyn Server) {
-    let mut client = connect(server);
-    for sql in MODES.into_iter().flat_map(|mode| [lock(1, mode), lock(99, mode)]) {
-        run(&mut client, "BEGIN READ ONLY");
-        assert_eq!(expect_sql_error(&mut client, &sql).0, "25006", "{sql}");
-        run(&mut client, "ROLLBACK");
-    }
-}
-
 fn run_scenarios(server: &dyn Server, placement: &str, waits: &str) {
     create_tables(server, placement);
     rollback_to_savepoint_releases_locks(server, waits);
     statements_take_their_modes(server);
-    read_only_transaction_cannot_lock(server);
 }
 
 fn moving_parent_excludes_child_inserts(server: &dyn Server, site: &str) {

@@ -10,7 +10,7 @@ use crate::term::{self, Resource};
 use crate::time::wall_clock;
 use atoll_macros::dyn_async;
 use atoll_model::{
-    Catalog, CatalogCommand, CatalogVersion, Error, ErrorKind, IndexId, Result, Row, SiteId, Table, Timestamp, Value,
+    Catalog, CatalogCommand, CatalogVersion, Error, IndexId, Result, Row, SiteId, Table, Timestamp, Value,
 };
 use atoll_ports::cluster::{
     FragmentRef, FragmentVersion, ReplicaAccess, TableLock, Transaction, TransactionInfo, TransactionState,
@@ -112,10 +112,6 @@ impl Transaction for Txn {
         mode: LockMode,
         wait: LockWait,
     ) -> Result<Vec<LockedRow>> {
-        if self.options.read_only {
-            let message = format!("cannot lock rows of \"{}\" in a read-only transaction", fragment.table.name);
-            return Err(Error::new(ErrorKind::ReadOnlyTransaction, message));
-        }
         // Row locks are valid only as long as their replica is not replaced. The table lock prevents that replacement.
         self.locker().acquire_table_lock(fragment.table.id, TableLock::Write).await?;
         self.catalog_view().check_locks(&fragment.table, fragment.position)?;

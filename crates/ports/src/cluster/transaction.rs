@@ -140,7 +140,7 @@ pub trait Transaction: Send + Sync {
     /// Locks rows of a fragment by key on all of its replicas.
     ///
     /// # Errors
-    /// `LockTimeout`, `Deadlock`, `SerializationFailure`, `ReadOnlyTransaction`.
+    /// `LockTimeout`, `Deadlock`, `SerializationFailure`.
     async fn lock(
         &self,
         fragment: &FragmentRef,

@@ -9,7 +9,8 @@ use crate::rows;
 use crate::session::context::StatementContext;
 use crate::syntax::fold;
 use atoll_model::{ColumnId, Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value, Zone};
-use atoll_ports::site::RowChange;
+use atoll_ports::cluster::{FragmentRef, Transaction};
+use atoll_ports::site::{LockMode, LockWait, RowChange};
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::sql::sqlparser::ast::{ConflictTarget, OnConflict, OnConflictAction};
@@ -149,11 +150,33 @@ impl OnConflictPlan {
             if values.iter().any(Value::is_null) {
                 continue;
             }
-            if let Some((_, old)) = cx.txn.find_unique(table, *index, &values).await? {
+            let updates = matches!(self.action, Action::Update(_));
+            if let Some((_, old)) = find_conflict(&*cx.txn, table, *index, &values, updates).await? {
                 return Ok(Some(old));
             }
         }
         Ok(None)
+    }
+}
+
+/// Returns the latest row with the given values in a unique key, and the position of its fragment. If `updates`, no
+/// other transaction can change the row afterwards.
+pub(crate) async fn find_conflict(
+    txn: &dyn Transaction,
+    table: &Arc<Table>,
+    index: Option<IndexId>,
+    values: &[Value],
+    updates: bool,
+) -> Result<Option<(usize, Row)>> {
+    match txn.find_unique(table, index, values).await? {
+        // The lock on the value of an index keeps the row in its place, but does not protect its other columns.
+        Some((position, row)) if updates && index.is_some() => {
+            let fragment = FragmentRef { table: table.clone(), position };
+            let locked =
+                txn.lock(&fragment, &[table.key_of(&row)], LockMode::NoKeyExclusive, LockWait::Wait).await?.pop();
+            Ok(locked.and_then(|locked| Some((position, locked.row?))))
+        }
+        found => Ok(found),
     }
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod returning;
 pub(crate) mod with;
 
 pub(crate) use change::{delete, target_query_sql, update};
+pub(crate) use conflict::find_conflict;
 pub(crate) use defaults::fill as fill_defaults;
 pub(crate) use insert::{has_plain_values, insert, insert_rows};
 pub(crate) use with::{changes_rows, dml_body, run};

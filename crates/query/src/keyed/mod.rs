@@ -141,6 +141,11 @@ impl Plan {
         !matches!(&self.action, Action::Update(update) if update.formulas.is_none())
     }
 
+    /// Returns true if a parameter of the SET clause is converted to `smallint`, whatever its declared type.
+    pub(crate) fn narrows_integers(&self) -> bool {
+        matches!(&self.action, Action::Update(update) if update.parameters.contains(&SqlType::Int2))
+    }
+
     /// Returns true if the statement is read-only.
     pub(crate) fn is_read_only(&self) -> bool {
         matches!(self.action, Action::Select { .. })

@@ -2,13 +2,10 @@
 //!
 //! Invariant: only the query's filter columns are recorded. The advice is computed on demand from the current catalog.
 
-use super::predicate::column_of;
-use super::table_of;
 use crate::pg::functions::definitions::quote_ident;
 use atoll_model::{Catalog, ColumnId, RelationId, SYSTEM_SCHEMA};
 use atoll_ports::cluster::Cluster;
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
+use atoll_sql::algebra::{self, BoundKind, Expr, Relation};
 
 /// Minimum row count of a table for which an index is suggested.
 const MIN_TABLE_ROWS: u64 = 1000;
@@ -24,29 +21,21 @@ pub struct FilterColumns {
 }
 
 impl FilterColumns {
-    /// Collects the filter columns of each table scan in an optimized plan.
-    pub(crate) fn collect_from_plan(plan: &LogicalPlan) -> Vec<FilterColumns> {
-        let mut filter_columns = vec![];
-        // The traversal cannot fail, because the closure never does.
-        let _ = plan.apply_with_subqueries(|node| {
-            if let LogicalPlan::TableScan(scan) = node
-                && let Some(table) = table_of(scan).map(|table| &table.table)
-            {
-                let compared = scan.filters.iter().filter_map(|filter| match filter {
-                    Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) if !right.any_column_refs() => {
-                        column_of(table, left)
-                    }
-                    Expr::InList(list) if !list.negated => column_of(table, &list.expr),
-                    _ => None,
-                });
-                let mut columns: Vec<ColumnId> = compared.map(|position| table.columns[position].id).collect();
-                columns.sort_unstable();
-                columns.dedup();
-                filter_columns.extend((!columns.is_empty()).then_some(FilterColumns { table: table.id, columns }));
-            }
-            Ok(TreeNodeRecursion::Continue)
+    /// Collects the filter columns of each table scan of a statement.
+    pub(crate) fn collect(root: &Relation, catalog: &Catalog) -> Vec<FilterColumns> {
+        let scans = algebra::scans(root).into_iter().filter_map(|(scan, conditions)| {
+            let table = catalog.tables.get(&RelationId(scan.table.oid))?;
+            let mut columns: Vec<ColumnId> = algebra::bounds(scan, &conditions, &mut Expr::is_constant)
+                .iter()
+                .filter(|bound| matches!(bound.kind, BoundKind::OneOf(_) | BoundKind::InArray(_)))
+                .filter_map(|bound| table.position_of(&scan.table.columns[bound.column].name))
+                .map(|position| table.columns[position].id)
+                .collect();
+            columns.sort_unstable();
+            columns.dedup();
+            (!columns.is_empty()).then_some(FilterColumns { table: table.id, columns })
         });
-        filter_columns
+        scans.collect()
     }
 
     /// Returns a CREATE INDEX statement that would help a query returning `rows` rows. Returns `None` if a suitable

@@ -5,37 +5,21 @@
 //! said to determine every column of the result. `SELECT … FROM (SELECT k FROM t GROUP BY k) s JOIN u … GROUP BY s.k, u.id ORDER BY
 //! s.k, u.id` lost its second sort key.
 //!
-//! Invariant: no rule of the optimizer sees a dependency ([`rules`]), and a statement whose planning has used a wrong one is
+//! Invariant: no rule of the optimizer sees a dependency ([`Forget`]), and a statement whose planning has used a wrong one is
 //! refused ([`check`]). Tables therefore declare no keys; `pg::rewrite` gives GROUP BY the columns that a primary key implies.
 
-use super::conditions::SubqueriesAboveJoins;
 use super::error::external;
 use atoll_model::Error;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Dependency, FunctionalDependence, FunctionalDependencies, Result};
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan};
-use datafusion::optimizer::optimizer::{ApplyOrder, Optimizer};
+use datafusion::optimizer::optimizer::ApplyOrder;
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
 
-/// DataFusion's rules, those that believe in dependencies behind one that removes them, and ours.
-pub(super) fn rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
-    let mut rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![];
-    for rule in Optimizer::new().rules {
-        let believes =
-            ["eliminate_duplicated_expr", "replace_distinct_aggregate", "eliminate_join", "optimize_projections"];
-        if believes.contains(&rule.name()) {
-            rules.push(Arc::new(Forget));
-        }
-        rules.push(rule);
-    }
-    rules.push(Arc::new(SubqueriesAboveJoins));
-    rules
-}
-
 /// Removes all dependencies from a plan.
 #[derive(Debug)]
-struct Forget;
+pub(super) struct Forget;
 
 impl OptimizerRule for Forget {
     fn name(&self) -> &'static str {

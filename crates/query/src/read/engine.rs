@@ -15,12 +15,15 @@ use crate::privileges::Identity;
 use atoll_model::{Catalog, Result};
 use atoll_ports::cluster::{Cluster, Transaction};
 use atoll_ports::session::BatchStream;
+use atoll_sql::eval::MemoryPool;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::SchemaProvider;
 use datafusion::common::config::ConfigExtension;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
+use datafusion::optimizer::Optimizer;
 use datafusion::physical_plan::ExecutionPlan;
+use futures::{StreamExt, stream};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -36,12 +39,55 @@ fn insert_extension<T: ConfigExtension>(state: &mut SessionState, extension: T) 
 pub(crate) struct Engine {
     cluster: Arc<dyn Cluster>,
     workspace: Workspace,
+    /// The optimizer for lowered plans.
+    optimizer: Optimizer,
+}
+
+/// A plan that is ready to run once, in the transaction that it was planned for.
+#[derive(Clone)]
+pub(crate) struct PhysicalPlan {
+    pub(super) localized: Arc<LocalizedPlan>,
+    pub(super) operators: Arc<dyn ExecutionPlan>,
+}
+
+impl PhysicalPlan {
+    /// Returns the number of fragments that remain after reduction.
+    pub(crate) fn fragments(&self) -> usize {
+        self.localized.reductions.iter().map(|reduction| reduction.kept.len()).sum()
+    }
 }
 
 impl Engine {
     /// Creates an engine for a node.
     pub(crate) fn new(cluster: Arc<dyn Cluster>, workspace: Workspace) -> Self {
-        Engine { cluster, workspace }
+        let rules = interrupt::interruptible_rules(super::rules::for_lowered_plans());
+        Engine { cluster, workspace, optimizer: Optimizer::with_rules(rules) }
+    }
+
+    /// Optimizes, localizes and plans a part of a query that `lower` has translated.
+    ///
+    /// # Errors
+    /// Returns planning errors.
+    pub(crate) async fn plan_lowered(
+        &self,
+        plan: LogicalPlan,
+        txn: &Arc<dyn Transaction>,
+        interrupt: &Interrupt,
+    ) -> Result<PhysicalPlan> {
+        let state = &*self.workspace.template;
+        let plan = self.optimizer.optimize(plan, state, |_, _| {}).map_err(map_error)?;
+        self.plan(state, plan, txn, Some(Arc::new(interrupt.clone()))).await
+    }
+
+    /// Starts a plan from [`Engine::plan_lowered`].
+    pub(crate) fn start_lowered(&self, plan: &PhysicalPlan) -> BatchStream {
+        let started = self.start(&self.workspace.template, plan.operators.clone());
+        started.map_or_else(|error| stream::iter([Err(error)]).boxed(), |(_, batches)| batches)
+    }
+
+    /// See [`Workspace::reserve_memory`].
+    pub(crate) fn reserve_memory(&self) -> Box<dyn MemoryPool> {
+        self.workspace.reserve_memory()
     }
 
     /// Creates a session state for planning against `catalog`.
@@ -102,19 +148,27 @@ impl Engine {
         Cow::Owned(state)
     }
 
-    /// Localizes an optimized plan.
-    ///
-    /// # Errors
-    /// Fails if the plan cannot be rebuilt.
-    pub(super) fn localize(&self, plan: LogicalPlan, txn: &Arc<dyn Transaction>) -> Result<LocalizedPlan> {
-        localize::localize(plan, &self.cluster, txn).map_err(map_error)
+    /// Localizes an optimized plan, and plans its operators.
+    pub(super) async fn plan(
+        &self,
+        state: &SessionState,
+        plan: LogicalPlan,
+        txn: &Arc<dyn Transaction>,
+        interrupt: Option<Arc<Interrupt>>,
+    ) -> Result<PhysicalPlan> {
+        let localized = Arc::new(localize::localize(plan, &self.cluster, txn).map_err(map_error)?);
+        let mut operators = self.create_physical_plan(state, &localized).await?;
+        if let Some(interrupt) = &interrupt {
+            operators = interrupt::interruptible(operators, interrupt).map_err(map_error)?;
+        }
+        Ok(PhysicalPlan { localized, operators })
     }
 
     /// Creates the physical plan for a localized plan.
     ///
     /// # Errors
     /// `NotSupported` if DataFusion cannot execute the plan.
-    pub(super) async fn create_physical_plan(
+    async fn create_physical_plan(
         &self,
         state: &SessionState,
         localized: &LocalizedPlan,
@@ -147,12 +201,8 @@ impl Engine {
         interrupt: Option<Arc<Interrupt>>,
     ) -> Result<(SchemaRef, BatchStream)> {
         let state = self.with_subqueries(state, plan, &txn, &interrupt);
-        let localized = self.localize(plan.clone(), &txn)?;
-        crate::metrics::record_statement(localized.reductions.iter().map(|r| r.kept.len()).sum());
-        let mut physical = self.create_physical_plan(&state, &localized).await?;
-        if let Some(interrupt) = &interrupt {
-            physical = interrupt::interruptible(physical, interrupt).map_err(map_error)?;
-        }
-        self.start(&state, physical)
+        let plan = self.plan(&state, plan.clone(), &txn, interrupt).await?;
+        crate::metrics::record_statement(plan.fragments());
+        self.start(&state, plan.operators)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: without ANALYZE the text depends only on the plan, so tests can compare it.
 
-use super::engine::Engine;
+use super::engine::{Engine, PhysicalPlan};
 use super::localize::Reduction;
 use super::properties::InputExec;
 use super::scan::FragmentScanExec;
@@ -120,47 +120,37 @@ impl Engine {
         let started = Instant::now();
         let optimized = self.optimize(state, plan)?;
         let state = &self.with_subqueries(state, &optimized, &txn, &None);
-        let localized = self.localize(optimized, &txn)?;
-        let physical = self.create_physical_plan(state, &localized).await?;
+        let plan = self.plan(state, optimized, &txn, None).await?;
         let planning = started.elapsed();
         let mut execution = None;
         if options.analyze {
             let started = Instant::now();
-            let (_, mut stream) = self.start(state, physical.clone())?;
+            let (_, mut stream) = self.start(state, plan.operators.clone())?;
             let mut rows = 0;
             while let Some(batch) = stream.try_next().await? {
                 rows += batch.num_rows();
             }
             execution = Some((started.elapsed(), rows));
         }
-        let catalog = txn.catalog();
-        let report = Report {
-            options,
-            catalog: &catalog,
-            reductions: &localized.reductions,
-            physical: &physical,
-            planning,
-            execution,
-        };
-        if options.json {
-            return report.json();
-        }
-        let mut lines = report.text();
-        if options.verbose {
-            lines.push("Logical plan:".to_owned());
-            lines.extend(localized.plan.display_indent().to_string().lines().map(|l| format!("  {l}")));
-        }
-        Ok(lines)
+        Report { options, catalog: &txn.catalog(), steps: vec![(0, Step::Batches(plan))], planning, execution }.lines()
     }
 }
 
-struct Report<'a> {
-    options: &'a ExplainOptions,
-    catalog: &'a Catalog,
-    reductions: &'a [Reduction],
-    physical: &'a Arc<dyn ExecutionPlan>,
-    planning: Duration,
-    execution: Option<(Duration, usize)>,
+/// An operator of the row evaluator, or a whole plan of DataFusion.
+pub(crate) enum Step {
+    Rows(String),
+    Batches(PhysicalPlan),
+}
+
+/// The contents of an EXPLAIN.
+pub(crate) struct Report<'a> {
+    pub(crate) options: &'a ExplainOptions,
+    pub(crate) catalog: &'a Catalog,
+    /// The steps from the top down, each with its depth.
+    pub(crate) steps: Vec<(usize, Step)>,
+    pub(crate) planning: Duration,
+    /// With ANALYZE, the duration and the number of rows.
+    pub(crate) execution: Option<(Duration, usize)>,
 }
 
 struct NodeDisplay<'a>(&'a dyn ExecutionPlan);
@@ -172,9 +162,30 @@ impl fmt::Display for NodeDisplay<'_> {
 }
 
 impl Report<'_> {
+    /// Returns the rows of the result.
+    pub(crate) fn lines(&self) -> Result<Vec<String>> {
+        if self.options.json {
+            return self.json();
+        }
+        let mut lines = self.text();
+        for plan in self.plans().filter(|_| self.options.verbose) {
+            lines.push("Logical plan:".to_owned());
+            lines.extend(plan.localized.plan.display_indent().to_string().lines().map(|line| format!("  {line}")));
+        }
+        Ok(lines)
+    }
+
+    fn plans(&self) -> impl Iterator<Item = &PhysicalPlan> {
+        self.steps.iter().filter_map(|(_, step)| if let Step::Batches(plan) = step { Some(plan) } else { None })
+    }
+
+    fn reductions(&self) -> impl Iterator<Item = &Reduction> {
+        self.plans().flat_map(|plan| &plan.localized.reductions)
+    }
+
     fn text(&self) -> Vec<String> {
         let mut lines = vec![];
-        for r in self.reductions {
+        for r in self.reductions() {
             lines.push(self.reduction(r));
         }
         for (site, reads) in self.sites() {
@@ -185,7 +196,12 @@ impl Report<'_> {
             }
             lines.push(line);
         }
-        self.tree(self.physical, 0, &mut lines);
+        for (depth, step) in &self.steps {
+            match step {
+                Step::Rows(line) => lines.push(format!("{}{line}", arrow(*depth))),
+                Step::Batches(plan) => self.tree(&plan.operators, *depth, &mut lines),
+            }
+        }
         if self.options.summary && (self.options.analyze || self.options.verbose) && self.options.timing {
             lines.push(format!("Planning Time: {:.3} ms", millis(self.planning)));
         }
@@ -219,14 +235,13 @@ impl Report<'_> {
 
     fn sites(&self) -> BTreeMap<SiteId, SiteReads> {
         let mut sites = BTreeMap::new();
-        collect_site_reads(self.physical, &mut sites);
+        self.plans().for_each(|plan| collect_site_reads(&plan.operators, &mut sites));
         sites
     }
 
     fn tree(&self, plan: &Arc<dyn ExecutionPlan>, depth: usize, lines: &mut Vec<String>) {
         let plan = skip_wrappers(plan);
-        let arrow = if depth == 0 { String::new() } else { format!("{}->  ", "      ".repeat(depth - 1) + "  ") };
-        let mut line = format!("{arrow}{}", NodeDisplay(plan.as_ref()));
+        let mut line = format!("{}{}", arrow(depth), NodeDisplay(plan.as_ref()));
         if let Some(distribution) = join_distribution(plan) {
             line.push_str(&format!(" [{distribution}]"));
         }
@@ -262,8 +277,7 @@ impl Report<'_> {
 
     fn json(&self) -> Result<Vec<String>> {
         let fragments: Vec<_> = self
-            .reductions
-            .iter()
+            .reductions()
             .map(|r| {
                 serde_json::json!({
                     "Table": r.table.name, "Alias": r.name, "Of": r.total, "Reduced By": r.predicates,
@@ -284,7 +298,7 @@ impl Report<'_> {
             })
             .collect();
         let mut document =
-            serde_json::json!({ "Plan": self.json_tree(self.physical), "Fragments": fragments, "Sites": sites });
+            serde_json::json!({ "Plan": self.json_steps(&self.steps), "Fragments": fragments, "Sites": sites });
         if self.options.summary {
             document["Planning Time"] = millis(self.planning).into();
             if let Some((time, _)) = self.execution {
@@ -295,6 +309,18 @@ impl Report<'_> {
             serde_json::to_string_pretty(&serde_json::json!([document])).map_err(|e| Error::internal(e.to_string()))?;
         // One row holds the whole document, as in PostgreSQL.
         Ok(vec![text])
+    }
+
+    /// Returns the first step, with the others below it.
+    fn json_steps(&self, steps: &[(usize, Step)]) -> serde_json::Value {
+        match steps {
+            [] => serde_json::Value::Null,
+            [(_, Step::Batches(plan)), ..] => self.json_tree(&plan.operators),
+            [(depth, Step::Rows(line)), below @ ..] => {
+                let inputs = below.chunk_by(|_, (next, _)| *next > depth + 1).map(|input| self.json_steps(input));
+                serde_json::json!({ "Node Type": "RowOperator", "Detail": line, "Plans": inputs.collect::<Vec<_>>() })
+            }
+        }
     }
 
     fn json_tree(&self, plan: &Arc<dyn ExecutionPlan>) -> serde_json::Value {
@@ -313,6 +339,10 @@ impl Report<'_> {
         }
         node
     }
+}
+
+fn arrow(depth: usize) -> String {
+    depth.checked_sub(1).map(|levels| format!("{}  ->  ", "      ".repeat(levels))).unwrap_or_default()
 }
 
 /// Skips `InputExec` wrappers, which EXPLAIN does not show.

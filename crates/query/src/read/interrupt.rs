@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use tokio::task::futures::TaskLocalFuture;
 
 /// The cancellation signal and deadline of a running statement.
+#[derive(Clone)]
 pub(crate) struct Interrupt {
     canceller: Arc<Canceller>,
     /// The time at which `statement_timeout` expires.

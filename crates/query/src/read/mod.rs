@@ -2,8 +2,7 @@
 //!
 //! A plan is *optimized* once, with its parameters unbound, and cached. For each execution it is *localized* and then
 //! planned physically. Localization replaces each table with the fragments that its predicates do not exclude, bound to
-//! the transaction. Operators that cannot be pushed down to a fragment run on this node. Queries that read few rows use
-//! a fast path: [`small`].
+//! the transaction. Operators that cannot be pushed down to a fragment run on this node.
 //!
 //! Invariant: an optimized plan refers to no transaction or fragment, so it can be reused as long as its catalog is
 //! current.
@@ -38,11 +37,12 @@ mod predicate;
 mod properties;
 mod pushdown;
 mod relations;
+mod rules;
 mod scalars;
 mod scan;
 mod sites;
 mod size;
-mod small;
+
 mod table;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a panic fails the test")]
@@ -58,15 +58,15 @@ pub(crate) use apply::{ARRAY as ARRAY_FUNCTION, NAME as APPLY_FUNCTION};
 pub(crate) use catalog::{DATABASE, PUBLIC, with_row_override};
 pub(crate) use complexity::check as check_complexity;
 pub(crate) use dependencies::check as check_dependencies;
-pub(crate) use engine::Engine;
+pub(crate) use engine::{Engine, PhysicalPlan};
 pub(crate) use error::{external, map_error};
-pub(crate) use explain::ExplainOptions;
+pub(crate) use explain::{ExplainOptions, Report, Step};
 pub(crate) use interrupt::{Interrupt, check_planning};
 pub(crate) use localize::table_of;
 pub(crate) use order::pull_up_sorts as keep_order;
+pub(crate) use overflow::checked_arithmetic;
 pub(crate) use per_fragment_aggregate::PerFragmentAggregate;
 pub(crate) use predicate::narrow as narrow_domain;
 pub(crate) use relations::rewritten;
-pub(crate) use small::SmallPlan;
 pub(crate) use table::AtollTable;
 pub use workspace::{Workspace, WorkspaceOptions};

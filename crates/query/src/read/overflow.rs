@@ -7,7 +7,7 @@
 use super::error::external;
 use crate::expressions;
 use atoll_model::{Error, ErrorKind, Zone};
-use datafusion::arrow::array::{ArrayRef, AsArray, Datum};
+use datafusion::arrow::array::{ArrayRef, AsArray, Datum, Float64Array};
 use datafusion::arrow::compute::kernels::numeric;
 use datafusion::arrow::datatypes::{DataType, Float64Type};
 use datafusion::arrow::error::ArrowError;
@@ -38,6 +38,17 @@ static PLUS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| udf("int_add", Operator
 static MINUS: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| udf("int_sub", Operator::Minus));
 static TIMES: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| udf("int_mul", Operator::Multiply));
 static OVER: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| udf("float_div", Operator::Divide));
+
+/// Adds, subtracts or multiplies two integers or floats of the same type, or divides two floats.
+pub(crate) fn checked_arithmetic(left: Expr, op: Operator, right: Expr) -> Expr {
+    let function = match op {
+        Operator::Plus => &PLUS,
+        Operator::Minus => &MINUS,
+        Operator::Multiply => &TIMES,
+        _ => &OVER,
+    };
+    function.call(vec![left, right])
+}
 
 impl ScalarUDFImpl for Checked {
     fn name(&self) -> &str {
@@ -96,15 +107,24 @@ impl Checked {
         };
         let scalar = matches!((a, b), (ColumnarValue::Scalar(_), ColumnarValue::Scalar(_)));
         let rows = if scalar { 1 } else { args.number_rows };
-        let result = kernel(&a.to_array(rows)?, &b.to_array(rows)?)?;
-        let suspicious =
-            floats(&ColumnarValue::Array(result.clone()), rows)?.iter().any(|x| x.is_some_and(|x| !x.is_finite()));
-        if suspicious {
-            let made = floats(&ColumnarValue::Array(result.clone()), rows)?;
+        let mut result = kernel(&a.to_array(rows)?, &b.to_array(rows)?)?;
+        let (made, scales) = (
+            floats(&ColumnarValue::Array(result.clone()), rows)?,
+            matches!(self.op, Operator::Multiply | Operator::Divide),
+        );
+        if made.iter().flatten().any(|z| z.is_nan()) {
+            // Arrow orders a NaN by its sign, which depends on the processor.
+            let values: Float64Array = made.iter().map(|z| z.map(|z| if z.is_nan() { f64::NAN } else { z })).collect();
+            result = datafusion::arrow::compute::cast(&values, result.data_type())?;
+        }
+        if made.iter().flatten().any(|z| !z.is_finite() || (scales && *z == 0.0)) {
             for ((x, y), z) in floats(a, rows)?.into_iter().zip(floats(b, rows)?).zip(made) {
                 let (Some(x), Some(y), Some(z)) = (x, y, z) else { continue };
                 if self.op == Operator::Divide && y == 0.0 && !x.is_nan() {
                     return Err(external(Error::new(ErrorKind::DivisionByZero, "division by zero")));
+                }
+                if scales && z == 0.0 && x != 0.0 && y != 0.0 && y.is_finite() {
+                    return Err(external(Error::new(ErrorKind::NumericOutOfRange, "value out of range: underflow")));
                 }
                 if z.is_infinite() && x.is_finite() && y.is_finite() {
                     return Err(external(Error::new(ErrorKind::NumericOutOfRange, "value out of range: overflow")));
@@ -164,13 +184,7 @@ fn checked(expr: Expr, schema: &datafusion::common::DFSchema, zone: &Zone) -> Re
                 && (op != Operator::Divide && integer(&left) && integer(&right) || float(&left) && float(&right))
                 && left.get_type(schema)? == right.get_type(schema)? =>
         {
-            let f = match op {
-                Operator::Plus => &PLUS,
-                Operator::Minus => &MINUS,
-                Operator::Multiply => &TIMES,
-                _ => &OVER,
-            };
-            Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf((*f).clone(), vec![*left, *right]))))
+            Ok(Transformed::yes(checked_arithmetic(*left, op, *right)))
         }
         Expr::Negative(inner) if integer(&inner) && !matches!(*inner, Expr::Literal(..)) => {
             let zero = ScalarValue::new_zero(&inner.get_type(schema)?)?;

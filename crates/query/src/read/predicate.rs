@@ -172,11 +172,12 @@ fn comparison_domain(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
             let column = column_of(table, &list.expr)?;
             let mut values: Vec<Value> = vec![];
             for item in &list.list {
-                match equal_value(&literal(item)?, &table.columns[column].ty)? {
-                    Some(v) if !values.iter().any(|w| w.matches(&v)) => values.push(v),
-                    _ => {}
-                }
+                values.extend(equal_value(&literal(item)?, &table.columns[column].ty)?);
             }
+            // Arrays that hold NULL have no order here.
+            values.iter().all(|value| value.compare(value).is_some()).then_some(())?;
+            values.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
+            values.dedup_by(|a, b| a.matches(b));
             column_domain(column, Domain::Values(values))
         }
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => {

@@ -16,9 +16,10 @@ use super::size::reads_few_rows;
 use crate::pg;
 use atoll_model::Result;
 use atoll_ports::session::BatchStream;
+use atoll_sql::eval::MemoryPool;
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
-use datafusion::execution::memory_pool::FairSpillPool;
+use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryReservation};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::{FunctionRegistry, SessionState, SessionStateBuilder, TaskContext};
 use datafusion::logical_expr::LogicalPlan;
@@ -123,7 +124,7 @@ impl Workspace {
             .with_config(config)
             .with_runtime_env(runtime.clone())
             .with_type_planner(Arc::new(pg::casts::Types))
-            .with_optimizer_rules(super::interrupt::interruptible_rules(super::dependencies::rules()))
+            .with_optimizer_rules(super::interrupt::interruptible_rules(super::rules::for_planner()))
             .with_analyzer_rule(Arc::new(CheckedArithmetic))
             .with_analyzer_rule(Arc::new(pg::VectorArrays))
             .with_analyzer_rule(Arc::new(super::any_array::ThreeValuedAny))
@@ -142,6 +143,11 @@ impl Workspace {
         builder.analyzer().get_or_insert_default().rules.insert(0, Arc::new(pg::unknown::UnknownLiterals));
         let template = builder.build();
         Ok(Workspace { runtime, parallelism, template: Arc::new(template) })
+    }
+
+    /// Returns a share of the pool for the operators of the row evaluator.
+    pub(super) fn reserve_memory(&self) -> Box<dyn MemoryPool> {
+        Box::new(Reservation(MemoryConsumer::new("row evaluator").register(&self.runtime.memory_pool)))
     }
 
     /// Creates the physical plan for an optimized plan.
@@ -204,6 +210,14 @@ impl Workspace {
         );
         let stream = execute_stream(plan, Arc::new(context)).map_err(map_error)?;
         Ok((stream.schema(), stream.map_err(map_error).boxed()))
+    }
+}
+
+struct Reservation(MemoryReservation);
+
+impl MemoryPool for Reservation {
+    fn resize(&self, bytes: usize) -> Result<()> {
+        self.0.try_resize(bytes).map_err(map_error)
     }
 }
 

@@ -2,18 +2,23 @@
 //!
 //! Invariant: ON CONFLICT sees the statement's buffered changes as if they had been written.
 
+use super::batch::Parts;
 use super::changes::{self, Change, TableChanges};
 use super::plan::RowPlan;
 use super::scan::{self, TableScan};
 use super::schema::visible_positions;
-use super::{RunContext, Usage, functions, row_id, values};
+use super::{RunContext, Usage, functions};
+use crate::datums;
+use crate::row_id;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, ErrorKind, RelationId, Result, Row, Table, Value};
 use atoll_ports::cluster::FragmentRef;
 use atoll_ports::site::{LockMode, LockWait};
 use atoll_sql::algebra::{self, Action, ExprKind, LockStrength, Relation, UniqueKey};
 use atoll_sql::catalog::Function;
-use atoll_sql::eval::{Backend, LockRequest, Locked, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize};
+use atoll_sql::eval::{
+    Backend, LockRequest, Locked, MemoryPool, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize,
+};
 use atoll_sql::syntax::tree::Name;
 use atoll_sql::types::Datum;
 use std::collections::{HashMap, HashSet};
@@ -30,12 +35,17 @@ pub(super) struct TransactionBackend<'a> {
     /// For each sequence, the allocated values that have not been used yet, with the next one last.
     identities: HashMap<u32, Vec<i64>>,
     fragments_read: usize,
+    is_abandoned: bool,
+    /// Present for a large query.
+    parts: Option<Parts>,
     /// True if the statement has failed because a row has changed since its snapshot.
     pub(super) has_stale_snapshot: bool,
 }
 
 #[derive(Default)]
 struct Conflicts {
+    /// True if the statement has DO UPDATE.
+    updates: bool,
     /// The rows that the statement has inserted or updated, by the name of a unique key and their value in it.
     written: HashMap<(Name, Vec<u8>), RowId>,
     /// The stored rows that the statement has updated or deleted.
@@ -46,24 +56,37 @@ struct Conflicts {
 
 impl<'a> TransactionBackend<'a> {
     pub(super) fn new(plan: &'a RowPlan, cx: &'a RunContext, is_cursor: bool) -> Self {
-        let has_conflict_clause = |operator: &Relation| match operator {
-            Relation::Modify(_, modify) => {
-                modify.actions.iter().any(|(_, action)| matches!(action, Action::Insert(_, Some(_))))
+        let mut conflicts = None;
+        for operator in if plan.writes() { plan.algebra.root.operators() } else { Vec::new() } {
+            if let Relation::Modify(_, modify) = operator
+                && let [(_, Action::Insert(_, Some(clause)))] = modify.actions.as_slice()
+            {
+                conflicts.get_or_insert_with(Conflicts::default).updates |= clause.update.is_some();
             }
-            _ => false,
-        };
-        let finds_conflicts = plan.writes() && plan.algebra.root.operators().into_iter().any(has_conflict_clause);
+        }
         TransactionBackend {
             plan,
             cx,
             is_cursor,
             changes: plan.targets.iter().map(TableChanges::new).collect(),
             usage: Usage::default(),
-            conflicts: finds_conflicts.then(Conflicts::default),
+            conflicts,
             identities: HashMap::new(),
             fragments_read: 0,
+            is_abandoned: false,
+            parts: None,
             has_stale_snapshot: false,
         }
+    }
+
+    pub(super) fn set_parts(&mut self, parts: Parts) {
+        self.fragments_read += parts.fragments();
+        self.parts = Some(parts);
+    }
+
+    /// Leaves this attempt out of the metrics, because another one follows.
+    pub(super) fn abandon(mut self) {
+        self.is_abandoned = true;
     }
 
     /// Locks and writes the changed rows.
@@ -123,13 +146,18 @@ impl<'a> TransactionBackend<'a> {
 
 impl Drop for TransactionBackend<'_> {
     fn drop(&mut self) {
-        crate::metrics::record_statement(self.fragments_read);
+        if !self.is_abandoned {
+            crate::metrics::record_statement(self.fragments_read);
+        }
     }
 }
 
 #[dyn_async]
 impl Backend for TransactionBackend<'_> {
     fn announce(&mut self, table: &algebra::Table, restrictions: &[(usize, Restriction)]) -> Result<()> {
+        if self.parts.as_ref().is_some_and(|parts| parts.cover_all_scans) {
+            return Ok(());
+        }
         let table = self.plan.table(table)?;
         for position in table.reduce(&scan::domains(table, restrictions)) {
             self.cx.txn.site_for_read(&FragmentRef { table: table.clone(), position });
@@ -148,6 +176,14 @@ impl Backend for TransactionBackend<'_> {
         Ok(Box::new(scan))
     }
 
+    fn compute(&mut self, relation: &Relation) -> Option<(Vec<algebra::ColumnId>, Box<dyn TableRows>)> {
+        self.parts.as_mut()?.start(relation, self.cx)
+    }
+
+    fn memory_pool(&self) -> Option<Box<dyn MemoryPool>> {
+        self.parts.is_some().then(|| self.cx.engine.reserve_memory())
+    }
+
     async fn find_conflict(
         &mut self,
         table: &algebra::Table,
@@ -161,10 +197,11 @@ impl Backend for TransactionBackend<'_> {
         }
         let stored = self.plan.table(table)?;
         let positions = visible_positions(stored);
-        let values = key.columns.iter().map(|at| values::to_stored(&row[*at], &stored.columns[positions[*at]].ty));
+        let values = key.columns.iter().map(|at| datums::to_stored(&row[*at], &stored.columns[positions[*at]].ty));
         let values = values.collect::<Result<Vec<_>>>()?;
         let index = stored.indexes.iter().find(|index| !key.primary && index.name == key.name).map(|index| index.id);
-        let Some((position, found)) = self.cx.txn.find_unique(stored, index, &values).await? else { return Ok(None) };
+        let found = crate::dml::find_conflict(&*self.cx.txn, stored, index, &values, conflicts.updates).await?;
+        let Some((position, found)) = found else { return Ok(None) };
         let id = row_id::encode(position, &stored.key_of(&found))?;
         if conflicts.replaced.contains(&(table.oid, id.clone())) {
             return Ok(None);
@@ -178,7 +215,7 @@ impl Backend for TransactionBackend<'_> {
         let mut visible = values.iter();
         let row = self.plan.table(table)?.columns.iter().map(|column| {
             match (!column.hidden).then(|| visible.next()).flatten() {
-                Some(value) => values::to_stored(value, &column.ty),
+                Some(value) => datums::to_stored(value, &column.ty),
                 None => Ok(Value::Null),
             }
         });
@@ -194,7 +231,7 @@ impl Backend for TransactionBackend<'_> {
         let stored = self.plan.table(table)?;
         let positions = visible_positions(stored);
         let assigned = assigned.iter().map(|at| {
-            values::to_stored(&values[*at], &stored.columns[positions[*at]].ty).map(|value| (positions[*at], value))
+            datums::to_stored(&values[*at], &stored.columns[positions[*at]].ty).map(|value| (positions[*at], value))
         });
         self.change(table, id, Some(assigned.collect::<Result<_>>()?))?;
         self.index(table, id, &values)
@@ -205,7 +242,8 @@ impl Backend for TransactionBackend<'_> {
     }
 
     async fn lock(&mut self, table: &algebra::Table, id: &RowId, request: LockRequest) -> Result<Locked> {
-        let (table, (position, key)) = (self.plan.table(table)?, row_id::decode(id)?);
+        let table = self.plan.table(table)?;
+        let (position, key) = row_id::locate(id, table, &*self.cx.txn).await?;
         let mode = match request.strength {
             LockStrength::KeyShare => LockMode::KeyShared,
             LockStrength::Share => LockMode::Shared,
@@ -264,5 +302,5 @@ fn unique_value(key: &UniqueKey, row: &[Datum]) -> Result<Option<(Name, Vec<u8>)
 
 fn visible_values(table: &Table, row: Row) -> Result<Vec<Datum>> {
     let visible = row.into_iter().zip(&table.columns).filter(|(_, column)| !column.hidden);
-    visible.map(|(value, column)| values::from_stored(value, &column.ty)).collect()
+    visible.map(|(value, column)| datums::from_stored(value, &column.ty)).collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: nothing is written until every row to update or delete is locked and known to be unchanged.
 
-use super::row_id;
+use crate::row_id;
 use atoll_model::{Result, Row, Table, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::site::{LockMode, LockWait, RowChange};
@@ -42,7 +42,7 @@ impl TableChanges {
         let mode = if updates { LockMode::NoKeyExclusive } else { LockMode::Exclusive };
         let mut by_fragment: BTreeMap<usize, Vec<(Vec<Value>, &mut Change)>> = BTreeMap::new();
         for change in self.changed.iter_mut().filter(|change| change.old.is_none()) {
-            let (position, key) = row_id::decode(&change.id)?;
+            let (position, key) = row_id::locate(&change.id, &self.table, txn).await?;
             by_fragment.entry(position).or_default().push((key, change));
         }
         let mut is_unchanged = true;

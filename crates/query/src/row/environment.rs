@@ -4,28 +4,36 @@ use super::RunContext;
 use super::plan::RowPlan;
 use crate::clock;
 use crate::read::Interrupt;
-use atoll_model::Result;
+use atoll_model::{Error, Result};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{Settings, TimestampTz};
+use std::sync::atomic::{AtomicI64, Ordering};
 
-pub(super) struct StatementEnvironment<'a> {
+pub(super) struct StatementEnvironment {
     pub(super) settings: Settings,
     started_at: TimestampTz,
-    interrupt: &'a Interrupt,
+    interrupt: Interrupt,
+    /// The number of checks for an interrupt after which the statement is stopped.
+    budget: Option<AtomicI64>,
 }
 
-impl<'a> StatementEnvironment<'a> {
-    pub(super) fn new(plan: &RowPlan, cx: &'a RunContext) -> Self {
+impl StatementEnvironment {
+    pub(super) fn new(plan: &RowPlan, cx: &RunContext) -> Self {
         let settings = plan.settings_at(cx.session.transaction_start());
-        StatementEnvironment { settings, started_at: now(), interrupt: &cx.interrupt }
+        let started_at = TimestampTz::from_unix_micros(cx.started_at);
+        StatementEnvironment { settings, started_at, interrupt: cx.interrupt.clone(), budget: None }
+    }
+
+    pub(super) fn with_budget(self, checks: u32) -> Self {
+        StatementEnvironment { budget: Some(AtomicI64::new(checks.into())), ..self }
+    }
+
+    pub(super) fn is_over_budget(&self) -> bool {
+        self.budget.as_ref().is_some_and(|budget| budget.load(Ordering::Relaxed) < 0)
     }
 }
 
-fn now() -> TimestampTz {
-    TimestampTz::from_unix_micros(clock::now())
-}
-
-impl Environment for StatementEnvironment<'_> {
+impl Environment for StatementEnvironment {
     fn settings(&self) -> &Settings {
         &self.settings
     }
@@ -35,7 +43,7 @@ impl Environment for StatementEnvironment<'_> {
     }
 
     fn clock_time(&self) -> TimestampTz {
-        now()
+        TimestampTz::from_unix_micros(clock::now())
     }
 
     fn random(&self) -> u64 {
@@ -50,6 +58,9 @@ impl Environment for StatementEnvironment<'_> {
     }
 
     fn check_interrupt(&self) -> Result<()> {
+        if self.budget.as_ref().is_some_and(|budget| budget.fetch_sub(1, Ordering::Relaxed) <= 0) {
+            return Err(Error::internal("the query has exceeded the budget of a small query"));
+        }
         self.interrupt.check().map_err(crate::read::map_error)
     }
 }

@@ -1,19 +1,58 @@
 //! EXPLAIN for the row executor: one line for each operator that does more than compute or select columns.
 
+use super::batch::Parts;
 use super::plan::RowPlan;
+use super::{RunContext, query};
+use crate::read::{ExplainOptions, Report, Step};
+use atoll_model::Result;
 use atoll_sql::algebra::{self, Action, Reach, Relation, Scan};
+use atoll_sql::types::Datum;
+use futures::TryStreamExt;
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Instant;
 
 /// The depth beyond which lines are not indented further, so that the text stays linear in the size of the plan.
 const MAX_INDENT: usize = 64;
 
-pub(crate) fn explain(plan: &RowPlan) -> Vec<String> {
+/// Explains a statement as it runs if it is large.
+pub(crate) async fn explain(
+    plan: &Arc<RowPlan>,
+    cx: RunContext,
+    parameters: &[Datum],
+    options: &ExplainOptions,
+) -> Result<Vec<String>> {
+    let started_at = Instant::now();
+    let uses_batches = cx.allows_batches && (plan.may_be_large || !plan.writes_or_locks());
+    let parts = if uses_batches { Parts::plan(plan, &cx, parameters).await? } else { Parts::default() };
+    let (steps, planning, mut execution) = (steps(plan, &parts), started_at.elapsed(), None);
+    if options.analyze {
+        let rows = if plan.writes_or_locks() {
+            super::run_to_completion(plan, &cx, parameters).await?.len()
+        } else {
+            let batches = query::start(plan, &cx, parameters, parts);
+            batches.try_fold(0, |rows, batch| std::future::ready(Ok(rows + batch.num_rows()))).await?
+        };
+        execution = Some((started_at.elapsed() - planning, rows));
+    }
+    Report { options, catalog: &plan.catalog, steps, planning, execution }.lines()
+}
+
+fn steps(plan: &RowPlan, parts: &Parts) -> Vec<(usize, Step)> {
+    if let Some(whole) = parts.get(&plan.algebra.root) {
+        return vec![(0, Step::Batches(whole.clone()))];
+    }
     let scans = algebra::scans(&plan.algebra.root).into_iter().map(|(scan, conditions)| {
         (std::ptr::from_ref(scan), Reach::of(&scan.table, &algebra::bounds(scan, &conditions, &mut |_| true)))
     });
     let reaches: HashMap<*const Scan, Reach> = scans.collect();
-    let (mut lines, mut pending) = (vec!["Row executor".to_owned()], vec![(&plan.algebra.root, 0, "")]);
+    let (mut lines, mut pending) =
+        (vec![(0, Step::Rows("Row executor".to_owned()))], vec![(&plan.algebra.root, 1, "")]);
     while let Some((relation, depth, role)) = pending.pop() {
+        if let Some(part) = parts.get(relation) {
+            lines.push((depth.min(MAX_INDENT), Step::Batches(part.clone())));
+            continue;
+        }
         let mut inputs = Vec::new();
         relation.for_each_input(&mut |input| inputs.push((input, "")));
         relation.for_each_subquery(&mut |subquery| inputs.push((&*subquery.relation, "Subquery: ")));
@@ -22,7 +61,7 @@ pub(crate) fn explain(plan: &RowPlan) -> Vec<String> {
             let inherits_role = line.is_none() && index == 0;
             pending.push((input, depth + usize::from(line.is_some()), if inherits_role { role } else { own_role }));
         }
-        lines.extend(line.map(|line| format!("{}  ->  {role}{line}", "      ".repeat(depth.min(MAX_INDENT)))));
+        lines.extend(line.map(|line| (depth.min(MAX_INDENT), Step::Rows(format!("{role}{line}")))));
     }
     lines
 }

@@ -6,24 +6,27 @@
 //!   its locks, and has written nothing by then.
 
 mod backend;
+mod batch;
 mod changes;
 mod environment;
 mod explain;
 mod functions;
+mod history;
 mod output;
 mod plan;
-mod row_id;
+mod query;
+
 mod scan;
 mod schema;
 mod suitability;
-mod values;
 
 pub(crate) use explain::explain;
 pub(crate) use plan::{Rejection, RowPlan};
+pub(crate) use query::{run_large, run_small};
 pub(crate) use schema::Definitions;
 
 use crate::pg::SessionAccess;
-use crate::read::Interrupt;
+use crate::read::{Engine, Interrupt};
 use atoll_model::{Error, ErrorKind, Result, Row, Value};
 use atoll_ports::cluster::{Cluster, TableLock, Transaction};
 use atoll_ports::session::{BatchStream, Execution};
@@ -31,10 +34,12 @@ use atoll_sql::algebra::Command;
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
 use backend::TransactionBackend;
+use batch::Parts;
 use datafusion::arrow::datatypes::Schema;
 use environment::StatementEnvironment;
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use output::{Chunk, ChunkSink};
+use futures::{StreamExt, TryStreamExt, stream};
+use output::Chunk;
+use query::{Mode, chunks};
 use std::sync::Arc;
 
 /// Maximum number of times that a statement starts again. Each attempt keeps its locks, so the limit is reached only
@@ -44,11 +49,17 @@ const MAX_ATTEMPTS: u32 = 100;
 const MAX_BUFFERED_BYTES: usize = 1 << 30;
 
 /// What a statement runs in.
+#[derive(Clone)]
 pub(crate) struct RunContext {
+    pub(crate) engine: Arc<Engine>,
     pub(crate) txn: Arc<dyn Transaction>,
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) session: Arc<dyn SessionAccess>,
     pub(crate) interrupt: Interrupt,
+    /// The start of the statement, in microseconds since the Unix epoch.
+    pub(crate) started_at: i64,
+    /// False if the session has turned the batch executor off.
+    pub(crate) allows_batches: bool,
 }
 
 /// Runs a statement. A large result of a query without locks is returned as a stream.
@@ -57,9 +68,6 @@ pub(crate) struct RunContext {
 /// Any error from evaluation, locking, constraint checks or writing.
 pub(crate) async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
     let (columns, tag) = (plan.columns.clone(), tag(plan.algebra.command));
-    if plan.locks_rows && cx.txn.options().read_only {
-        return Err(Error::new(ErrorKind::ReadOnlyTransaction, "cannot lock rows in a read-only transaction"));
-    }
     if plan.writes_or_locks() {
         let rows = run_to_completion(plan, &cx, &parameters).await?;
         return Ok(match plan.algebra.output {
@@ -67,7 +75,7 @@ pub(crate) async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Dat
             None => Execution::Done { tag, rows: Some(rows.len() as u64) },
         });
     }
-    let mut chunks = chunks(plan.clone(), cx, parameters, false);
+    let mut chunks = chunks(plan.clone(), cx, parameters, Mode::Statement);
     match chunks.try_next().await?.unwrap_or_default() {
         Chunk { rows, is_last: true } => Ok(Execution::Rows { columns, rows, tag }),
         first => {
@@ -79,7 +87,7 @@ pub(crate) async fn run(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Dat
 
 /// Starts a query for a cursor. A row is locked only when it is fetched.
 pub(crate) fn open_cursor(plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> BatchStream {
-    output::batches(&plan.columns, chunks(plan.clone(), cx, parameters, true))
+    output::batches(&plan.columns, chunks(plan.clone(), cx, parameters, Mode::Cursor))
 }
 
 fn tag(command: Command) -> &'static str {
@@ -92,26 +100,10 @@ fn tag(command: Command) -> &'static str {
     }
 }
 
-fn chunks(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>, is_cursor: bool) -> output::Chunks {
-    output::generate(move |sink: ChunkSink| {
-        async move {
-            let environment = StatementEnvironment::new(&plan, &cx);
-            let mut backend = TransactionBackend::new(&plan, &cx, is_cursor);
-            let mut execution = eval::Execution::new(&plan.algebra, &parameters, &mut backend, &environment)?;
-            let (mut rows, mut bytes) = (Vec::new(), 0);
-            while let Some(row) = execution.next_row().await? {
-                let row = output::row(&plan, &row, &environment.settings)?;
-                bytes += row.iter().map(Value::size).sum::<usize>();
-                rows.push(row);
-                if plan.locks_rows || output::is_full(rows.len(), bytes) {
-                    sink.send(Chunk { rows: std::mem::take(&mut rows), is_last: false }).await;
-                    bytes = 0;
-                }
-            }
-            Ok(Chunk { rows, is_last: true })
-        }
-        .boxed()
-    })
+/// Chooses the error to report after a statement has failed in DataFusion and then in the row evaluator. An error at a
+/// site may have aborted the transaction there, and DataFusion needs less memory.
+pub(crate) fn better_error(first: Error, second: Error) -> Error {
+    if second.kind().sqlstate().starts_with("25") || second.kind() == ErrorKind::OutOfMemory { first } else { second }
 }
 
 /// Runs a statement that writes or locks, and returns one row for each affected row.
@@ -120,14 +112,27 @@ async fn run_to_completion(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]
         cx.txn.lock_table(table, TableLock::Write).await?;
     }
     let environment = StatementEnvironment::new(plan, cx);
+    let mut batch_error = None;
     for _ in 0..MAX_ATTEMPTS {
         let mut backend = TransactionBackend::new(plan, cx, false);
-        let result = match collect(plan, parameters, &mut backend, &environment).await {
+        let uses_batches = plan.may_be_large && cx.allows_batches && batch_error.is_none();
+        let attempt = async {
+            if uses_batches {
+                backend.set_parts(Box::pin(Parts::plan(plan, cx, parameters)).await?);
+            }
+            collect(plan, parameters, &mut backend, &environment, Usage::default()).await
+        };
+        let result = match attempt.await {
             Ok(rows) => backend.finish().await.map(|()| rows),
+            Err(error) if uses_batches && !plan.has_effects && batch::may_be_own_limit(&error) => {
+                batch_error = Some(error);
+                continue;
+            }
             Err(error) => Err(error),
         };
         if !backend.has_stale_snapshot {
-            return result;
+            return result
+                .map_err(|error| batch_error.into_iter().fold(error, |second, first| better_error(first, second)));
         }
         cx.txn.begin_statement().await?;
     }
@@ -139,10 +144,11 @@ async fn collect(
     plan: &RowPlan,
     parameters: &[Datum],
     backend: &mut TransactionBackend<'_>,
-    environment: &StatementEnvironment<'_>,
+    environment: &StatementEnvironment,
+    mut usage: Usage,
 ) -> Result<Vec<Row>> {
     let mut execution = eval::Execution::new(&plan.algebra, parameters, backend, environment)?;
-    let (mut rows, mut usage) = (Vec::new(), Usage::default());
+    let mut rows = Vec::new();
     while let Some(row) = execution.next_row().await? {
         let row = output::row(plan, &row, &environment.settings)?;
         usage.add(&row)?;
@@ -152,14 +158,26 @@ async fn collect(
 }
 
 /// The size of the rows in a buffer.
-#[derive(Default)]
-struct Usage(usize);
+struct Usage {
+    bytes: usize,
+    limit: usize,
+}
+
+impl Default for Usage {
+    fn default() -> Self {
+        Usage::up_to(MAX_BUFFERED_BYTES)
+    }
+}
 
 impl Usage {
+    fn up_to(limit: usize) -> Self {
+        Usage { bytes: 0, limit }
+    }
+
     fn add<'v>(&mut self, row: impl IntoIterator<Item = &'v Value>) -> Result<()> {
-        self.0 += size_of::<Row>() + row.into_iter().map(Value::size).sum::<usize>();
-        if self.0 > MAX_BUFFERED_BYTES {
-            let message = format!("the rows of the statement exceed the limit of {} MiB", MAX_BUFFERED_BYTES >> 20);
+        self.bytes += size_of::<Row>() + row.into_iter().map(Value::size).sum::<usize>();
+        if self.bytes > self.limit {
+            let message = format!("the rows of the statement exceed the limit of {} MiB", self.limit >> 20);
             return Err(Error::new(ErrorKind::OutOfMemory, message).hint("Split the work into several statements."));
         }
         Ok(())

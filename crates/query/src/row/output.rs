@@ -4,7 +4,7 @@
 //! their schemas.
 
 use super::plan::RowPlan;
-use super::values;
+use crate::datums;
 use crate::rows;
 use atoll_model::{Result, Row, SqlType, Value};
 use atoll_ports::session::{BatchStream, ResultColumn};
@@ -35,7 +35,12 @@ pub(super) fn is_full(rows: usize, bytes: usize) -> bool {
 }
 
 pub(super) fn row(plan: &RowPlan, row: &[Datum], settings: &Settings) -> Result<Row> {
-    row.iter().zip(&plan.columns).map(|(value, column)| values::to_result(value, &column.ty, settings)).collect()
+    row.iter().zip(&plan.columns).map(|(value, column)| datums::to_result(value, &column.ty, settings)).collect()
+}
+
+/// Returns true if [`row`] passes every value of a type in its text format.
+pub(super) fn is_always_text(ty: &SqlType) -> bool {
+    ty.has_text_values() || *ty == SqlType::Numeric(None)
 }
 
 /// Passes chunks from a producer to its stream.

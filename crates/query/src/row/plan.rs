@@ -2,10 +2,14 @@
 //!
 //! Invariant: a plan is valid for one catalog, one role and one time zone.
 
+use super::history::History;
 use super::schema::{CatalogSchema, Definitions};
-use super::{suitability, values};
+use super::suitability;
+use crate::datums;
 use crate::privileges::Identity;
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value};
+use crate::read::FilterColumns;
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SiteId, SqlType, Table, Value};
+use atoll_ports::cluster::Cluster;
 use atoll_ports::session::ResultColumn;
 use atoll_sql::algebra::{self, Conversion, Expr, ExprKind, Relation, TableAccess};
 use atoll_sql::bind::Context;
@@ -14,11 +18,6 @@ use atoll_sql::syntax::{self, tree};
 use atoll_sql::types::{Datum, Settings};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-
-/// A run shorter than this does not noticeably delay other connections on its thread.
-const SHORT_RUN: Duration = Duration::from_millis(1);
 
 /// A bound and optimized statement.
 pub(crate) struct RowPlan {
@@ -34,7 +33,13 @@ pub(crate) struct RowPlan {
     pub(crate) parameter_types: Vec<SqlType>,
     /// The parameter types that the client declared.
     pub(crate) declared_types: Vec<Option<SqlType>>,
-    was_short: AtomicBool,
+    /// True if the statement calls a function that changes something or waits, so that it must run only once.
+    pub(crate) has_effects: bool,
+    /// True for a statement that may read enough rows to need the batch executor.
+    pub(crate) may_be_large: bool,
+    /// The sites of the tables that the statement reads.
+    sites: BTreeSet<SiteId>,
+    pub(crate) history: History,
 }
 
 /// The reason why a statement could not be bound.
@@ -74,7 +79,7 @@ impl RowPlan {
         };
         let settings = Settings::with_zone(&identity.zone)?;
         let declared: Vec<Option<TypeId>> =
-            declared_types.iter().map(|ty| Some(values::type_of(ty.as_ref()?).ok()?.id)).collect();
+            declared_types.iter().map(|ty| Some(datums::type_of(ty.as_ref()?).ok()?.id)).collect();
         let mut algebra = Context { schema, settings: &settings, text }.statement(statement, &declared)?;
         algebra.optimize();
         let catalog = schema.catalog().clone();
@@ -93,14 +98,20 @@ impl RowPlan {
         }
         let parameter_type = |(index, ty): (usize, _)| match declared_types.get(index) {
             Some(Some(declared)) => declared.without_second_digits(),
-            _ => values::parameter_type(ty),
+            _ => datums::parameter_type(ty),
         };
-        let plan = RowPlan {
-            columns: algebra.output.iter().flatten().map(values::result_column).collect(),
+        let tables = algebra.accesses.iter().filter_map(|access| catalog.tables.get(&RelationId(access.table.oid)));
+        let sites =
+            tables.flat_map(|table| &table.fragments).flat_map(|fragment| &fragment.replicas).copied().collect();
+        let mut plan = RowPlan {
+            columns: algebra.output.iter().flatten().map(datums::result_column).collect(),
             parameter_types: algebra.parameters.iter().enumerate().map(parameter_type).collect(),
             declared_types: declared_types.to_vec(),
             identity: identity.clone(),
-            was_short: AtomicBool::new(false),
+            has_effects: false,
+            may_be_large: false,
+            sites,
+            history: History::default(),
             algebra,
             catalog,
             settings,
@@ -108,9 +119,12 @@ impl RowPlan {
             locks_rows,
         };
         // The planner's `random()` would not follow the seed.
-        if plan.any_expr(|expr| matches!(&expr.kind, ExprKind::Call(call) if call.function.name == "setseed")) {
+        if plan.any_call(|call| call.function.name == "setseed") {
             return Err(Error::unsupported("function setseed(double precision) is not supported"));
         }
+        plan.has_effects =
+            plan.any_call(|call| call.code.is_none() && call.function.volatility == Volatility::Volatile);
+        plan.may_be_large = suitability::may_be_large(&plan);
         Ok(plan)
     }
 
@@ -155,10 +169,7 @@ impl RowPlan {
 
     /// Returns the tables that a query reads, or `None` if its result can also depend on something else.
     pub(crate) fn dependencies(&self) -> Option<BTreeSet<RelationId>> {
-        let varies = self.any_expr(|expr| match &expr.kind {
-            ExprKind::Call(call) => call.function.volatility != Volatility::Immutable,
-            kind => matches!(kind, ExprKind::Convert(Conversion::ViaText, _)),
-        });
+        let varies = self.any_expr(varies);
         let scans = algebra::scans(&self.algebra.root);
         let is_repeatable = !varies && !self.writes_or_locks() && scans.iter().all(|(scan, _)| scan.sample.is_none());
         is_repeatable.then(|| scans.iter().map(|(scan, _)| RelationId(scan.table.oid)).collect())
@@ -190,7 +201,7 @@ impl RowPlan {
         }
         let settings = self.settings_at(now);
         let parameters = values.iter().zip(types).zip(&self.algebra.parameters);
-        parameters.map(|((value, from), to)| values::parameter(value.clone(), from, to, &settings)).collect()
+        parameters.map(|((value, from), to)| datums::parameter(value.clone(), from, to, &settings)).collect()
     }
 
     /// Returns the settings for a transaction that began at `now`, in microseconds since the Unix epoch.
@@ -198,13 +209,17 @@ impl RowPlan {
         Settings { now: atoll_sql::types::TimestampTz::from_unix_micros(now), ..self.settings.clone() }
     }
 
-    /// Returns true if the last run was short, so the next one can run on its connection's thread.
-    pub(crate) fn is_likely_short(&self) -> bool {
-        self.was_short.load(Ordering::Relaxed)
+    /// Returns true if work can be pushed down to the site of one of the statement's tables.
+    pub(crate) fn reads_remote_site(&self, cluster: &dyn Cluster) -> bool {
+        self.sites.iter().any(|site| cluster.sites().supports_query_pushdown(*site))
     }
 
-    pub(crate) fn record_duration(&self, duration: Duration) {
-        self.was_short.store(duration < SHORT_RUN, Ordering::Relaxed);
+    pub(crate) fn filter_columns(&self) -> Vec<FilterColumns> {
+        FilterColumns::collect(&self.algebra.root, &self.catalog)
+    }
+
+    pub(super) fn any_call(&self, test: impl Fn(&algebra::FunctionCall) -> bool) -> bool {
+        self.any_expr(|expr| matches!(&expr.kind, ExprKind::Call(call) if test(call)))
     }
 
     pub(super) fn table(&self, table: &algebra::Table) -> Result<&Arc<Table>> {
@@ -218,6 +233,24 @@ impl RowPlan {
             operator.for_each_expr(&mut |expr| found = found || expr.any(&mut test));
         }
         found
+    }
+}
+
+/// Returns true if an operation can have another result in a later statement with the same time zone and date style.
+fn varies(expr: &Expr) -> bool {
+    let is_time = |ty: TypeId| ty.element().unwrap_or(ty).info().category == TypeId::DATE.info().category;
+    match &expr.kind {
+        ExprKind::Call(call) if call.function.volatility == Volatility::Stable => {
+            // These read the clock, or may parse a word such as `today`.
+            let reads_clock = call.arguments.is_empty()
+                || call.function.name == "age"
+                || expr.ty.id == TypeId::TIMETZ
+                || expr.ty.id == TypeId::RECORD;
+            call.code.is_none() || reads_clock
+        }
+        ExprKind::Call(call) => call.function.volatility == Volatility::Volatile,
+        ExprKind::Convert(Conversion::ViaText, _) => is_time(expr.ty.id) || expr.ty.row.is_some(),
+        _ => false,
     }
 }
 

@@ -2,9 +2,11 @@
 //!
 //! Invariant: the parts of a scan are disjoint, and cover every row that satisfies the request's restrictions.
 
+use super::Usage;
 use super::schema::visible_positions;
-use super::{Usage, row_id, values};
+use crate::datums;
 use crate::read::{AccessPath, narrow_domain};
+use crate::row_id;
 use crate::rows;
 use atoll_macros::dyn_async;
 use atoll_model::{ColumnId, Domain, IndexId, Result, Row, SqlType, Table, Value};
@@ -42,12 +44,12 @@ pub(super) fn domains(table: &Table, restrictions: &[(usize, Restriction)]) -> D
     let (positions, mut domains) = (visible_positions(table), Domains::new());
     for (index, restriction) in restrictions {
         let column = &table.columns[positions[*index]];
-        let stored = |value| values::equal_stored(value, &column.ty);
+        let stored = |value| datums::equal_stored(value, &column.ty);
         let bound = |value, inclusive: bool| {
             stored(value).map_or(Bound::Unbounded, if inclusive { Bound::Included } else { Bound::Excluded })
         };
         let domain = match restriction {
-            _ if !values::is_searchable(&column.ty) => continue,
+            _ if !datums::is_searchable(&column.ty) => continue,
             Restriction::OneOf(values) => {
                 let mut values: Vec<Value> = values.iter().filter_map(stored).collect();
                 values.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
@@ -65,7 +67,7 @@ pub(super) fn domains(table: &Table, restrictions: &[(usize, Restriction)]) -> D
 
 /// Returns true if every site orders the values of a type as SQL does.
 fn has_stored_order(ty: &SqlType) -> bool {
-    values::is_searchable(ty) && !matches!(ty, SqlType::Char(_) | SqlType::Bytea | SqlType::Time(_))
+    datums::is_searchable(ty) && !matches!(ty, SqlType::Char(_) | SqlType::Bytea | SqlType::Time(_))
 }
 
 /// A running scan of a table.
@@ -256,7 +258,7 @@ impl Reader {
         let requested = row.into_iter().zip(&self.types).take(self.requested);
         Ok(StoredRow {
             id,
-            values: requested.map(|(value, ty)| values::from_stored(value, ty)).collect::<Result<_>>()?,
+            values: requested.map(|(value, ty)| datums::from_stored(value, ty)).collect::<Result<_>>()?,
         })
     }
 }

@@ -3,7 +3,8 @@
 //! Invariant: a relation that the row executor cannot read, such as a system catalog, is omitted and never replaced by
 //! another one of the same name.
 
-use super::{functions, values};
+use super::functions;
+use crate::datums;
 use crate::read::{DATABASE, PUBLIC};
 use atoll_model::{Catalog, ColumnId, Error, Generated, Result, SYSTEM_SCHEMA, Table, View};
 use atoll_sql::algebra::{self, ColumnDefault, UniqueKey};
@@ -146,7 +147,7 @@ fn stored_table(table: &Table) -> Result<algebra::Table> {
             (None, Some(text)) => Some(ColumnDefault::Expression(parse_expression(text)?)),
             (None, None) => None,
         };
-        let (name, ty) = (Name::from(&column.name), values::type_of(&column.ty)?);
+        let (name, ty) = (Name::from(&column.name), datums::type_of(&column.ty)?);
         translated.columns.push(algebra::Column { name, ty, not_null: column.not_null, default });
     }
     let unique = table.indexes.iter().filter(|index| index.unique).map(|index| (&index.name, &index.columns, false));
@@ -156,7 +157,7 @@ fn stored_table(table: &Table) -> Result<algebra::Table> {
         translated.unique_keys.push(UniqueKey { name: name.into(), columns, primary });
     }
     for columns in std::iter::once(&table.key).chain(table.indexes.iter().map(|index| &index.columns)) {
-        let searchable = columns.iter().map_while(index_of).take_while(|at| values::is_searchable(&visible[*at].ty));
+        let searchable = columns.iter().map_while(index_of).take_while(|at| datums::is_searchable(&visible[*at].ty));
         translated.indexes.push(searchable.collect());
     }
     for check in &table.checks {

@@ -1,12 +1,10 @@
-//! Decides which statements the row executor runs although the planner accepts them too.
-//!
-//! The planner processes batches and pushes work down to sites, so it keeps the statements that may read many rows.
+//! Decides which statements may be large, and which still go through DataFusion's SQL planner.
 //!
 //! Invariant: the decision depends only on the statement and the definitions of its tables. It does not change with
 //! their size, their sites or the node.
 
 use super::plan::RowPlan;
-use super::values;
+use crate::datums;
 use atoll_model::{SqlType, UNCONSTRAINED_SCALE};
 use atoll_sql::algebra::{self, Aggregate, BoundKind, Command, Conversion, Expr, ExprKind, Reach, Relation};
 use atoll_sql::catalog::TypeId;
@@ -22,9 +20,14 @@ pub(super) fn is_preferred(plan: &RowPlan) -> bool {
         return false;
     }
     let (command, operators) = (plan.algebra.command, plan.algebra.root.operators());
-    let changes = operators.iter().filter(|operator| matches!(operator, Relation::Modify(..))).count();
-    if plan.locks_rows || changes > usize::from(command != Command::Select) || command == Command::Merge {
+
+    if plan.locks_rows || writes_in_with(plan) || command == Command::Merge {
         return true;
+    }
+    if command != Command::Insert {
+        // The planner's versions of these know the system catalogs.
+        let names_relation = plan.any_call(|call| call.function.name.starts_with("regclass"));
+        return !names_relation || (plan.writes() && !plan.may_be_large);
     }
     if operators
         .iter()
@@ -35,25 +38,38 @@ pub(super) fn is_preferred(plan: &RowPlan) -> bool {
     if plan.any_expr(depends_on_padding) {
         return true;
     }
-    if generated_rows(&operators).is_none_or(|rows| rows > MAX_GENERATED_ROWS) {
-        return false;
-    }
-    let scans = algebra::scans(&plan.algebra.root);
-    let reach = |max_lookups| {
-        let reaches = scans.iter().map(|(scan, conditions)| {
-            let mut bounds = algebra::bounds(scan, conditions, &mut |_| true);
-            bounds.retain(|bound| lookups(&bound.kind).is_some_and(|count| count <= max_lookups));
-            Reach::of(&scan.table, &bounds)
-        });
-        reaches.max().unwrap_or(Reach::Key)
-    };
-    if command == Command::Select {
-        // The planner's session functions know the system catalogs.
-        let calls_session = plan.any_expr(|expr| matches!(&expr.kind, ExprKind::Call(call) if call.code.is_none()));
-        scans.len() <= 1 && reach(1) == Reach::Key && !calls_session
+    // The planner allocates identity values in one request, and has no limit on the size of the new rows.
+    reach(plan, MAX_LOOKUPS) <= Reach::Prefix
+}
+
+fn writes_in_with(plan: &RowPlan) -> bool {
+    let changes = plan.algebra.root.operators().into_iter().filter(|operator| matches!(operator, Relation::Modify(..)));
+    changes.count() > usize::from(plan.algebra.command != Command::Select)
+}
+
+/// Returns true if a statement can read more than a few rows, and may read them in batches.
+pub(super) fn may_be_large(plan: &RowPlan) -> bool {
+    // A statement with effects cannot start again, so it is judged by its form alone.
+    let is_small = if plan.has_effects || plan.writes() {
+        reach(plan, MAX_LOOKUPS) <= Reach::Prefix
     } else {
-        reach(MAX_LOOKUPS) <= Reach::Prefix
+        algebra::scans(&plan.algebra.root).len() <= 1 && reach(plan, 1) == Reach::Key
+    };
+    // The two executors give a row different IDs, so two changes would not recognize it.
+    !plan.locks_rows && !is_small && !writes_in_with(plan)
+}
+
+/// Returns the greatest reach of a statement's scans, if each may look up this many values.
+fn reach(plan: &RowPlan, max_lookups: usize) -> Reach {
+    if generated_rows(&plan.algebra.root.operators()).is_none_or(|rows| rows > MAX_GENERATED_ROWS) {
+        return Reach::Table;
     }
+    let reaches = algebra::scans(&plan.algebra.root).into_iter().map(|(scan, conditions)| {
+        let mut bounds = algebra::bounds(scan, &conditions, &mut |_| true);
+        bounds.retain(|bound| lookups(&bound.kind).is_some_and(|count| count <= max_lookups));
+        Reach::of(&scan.table, &bounds)
+    });
+    reaches.max().unwrap_or(Reach::Key)
 }
 
 /// Returns true for aggregates that the planner accepts but computes differently from PostgreSQL.
@@ -112,7 +128,7 @@ fn generated_rows(operators: &[&Relation]) -> Option<u64> {
 /// Returns true if the statement may assign a float or a quoted number to a `numeric` column without a declared scale.
 /// The planner rounds these to the stored scale, which programs rely on. The row executor would reject them.
 fn relies_on_rounding(plan: &RowPlan) -> bool {
-    let is_unconstrained = |ty: &SqlType| *values::element_type(ty) == SqlType::Numeric(None);
+    let is_unconstrained = |ty: &SqlType| *datums::element_type(ty) == SqlType::Numeric(None);
     let is_long = |value: &Datum| matches!(value, Datum::Numeric(value) if value.scale() > UNCONSTRAINED_SCALE as u16);
     let is_inexact = |expr: &Expr| match &expr.kind {
         ExprKind::Constant(Datum::Array(array)) => array.elements().iter().any(is_long),

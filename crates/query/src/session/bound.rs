@@ -148,17 +148,16 @@ impl Bound {
                 self.optimized_query.lock().insert(optimized).clone()
             }
         };
-        optimized.compile(&cx.state, &*cx.cluster);
+
         Ok(optimized)
     }
 
     /// Returns the columns that the query filters on.
     pub(super) fn filter_columns(&self) -> Vec<read::FilterColumns> {
-        self.optimized_query
-            .lock()
-            .as_ref()
-            .map(|optimized| read::FilterColumns::collect_from_plan(&optimized.plan))
-            .unwrap_or_default()
+        match &self.kind {
+            Kind::Rows(plan) if !plan.writes() => plan.filter_columns(),
+            _ => Vec::new(),
+        }
     }
 
     /// Builds a one-off plan with the parameter values as literals.

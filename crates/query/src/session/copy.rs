@@ -9,7 +9,8 @@ use crate::rows;
 use crate::syntax::fold;
 use atoll_model::{Error, ErrorKind, Result, Value};
 use atoll_ports::cluster::{TableLock, Transaction};
-use atoll_ports::session::{CopyFormat, CopyIn, CopyOptions, Execution, ResultColumn};
+use atoll_ports::session::{CopyFormat, CopyIn, CopyOptions, Execution, Prepared, ResultColumn};
+use datafusion::arrow::datatypes::Schema;
 use datafusion::sql::sqlparser::ast::{
     CopyLegacyCsvOption, CopyLegacyOption, CopyOption, CopySource, CopyTarget, Statement as Ast,
 };
@@ -20,6 +21,7 @@ impl SqlSession {
         &mut self,
         txn: &Arc<dyn Transaction>,
         bound: &Arc<Bound>,
+        prepared: &Prepared,
         values: Vec<Value>,
     ) -> Result<Execution> {
         let Statement::Sql(ast) = bound.statement.as_ref() else {
@@ -33,6 +35,10 @@ impl SqlSession {
                 .hint("Use COPY ... FROM STDIN or TO STDOUT (psql's \\copy), or `atoll load`."));
         }
         let options = copy_options(options, legacy_options)?;
+        if *to && let Some((columns, stream)) = self.start_copy_query(txn, prepared, &values).await? {
+            let (schema, stream) = (Arc::new(Schema::empty()), self.make_cancellable(stream));
+            return Ok(Execution::CopyOut { options, columns, schema, stream });
+        }
         let cx = self.context(txn, bound, values)?;
         if *to {
             let sql = match source {

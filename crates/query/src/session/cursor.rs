@@ -176,7 +176,7 @@ impl SqlSession {
         let (execution, locks_lazily) = match &bound.kind {
             Kind::Rows(plan) => {
                 let (columns, stream) =
-                    (prepared.columns.clone(), self.open_row_cursor(&txn, plan, &prepared, params)?);
+                    (prepared.columns.clone(), self.open_row_cursor(&txn, plan, &prepared, params).await?);
                 (
                     Execution::Batches { columns, schema: Arc::new(Schema::empty()), stream, tag: "SELECT" },
                     !hold && plan.reads_before_locking(),

@@ -67,7 +67,7 @@ use crate::pg::parse::{self, Statement};
 use crate::privileges::{Identity, SuperuserCache};
 use crate::read::Interrupt;
 use atoll_macros::dyn_async;
-use atoll_model::{Blob, Catalog, Error, ErrorKind, MAX_SECOND_DIGITS, Result, Site, SqlType, Value, Zone};
+use atoll_model::{Blob, Catalog, Error, ErrorKind, Result, Site, SqlType, Value, Zone};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{
     Canceller, Execution, Notice, Parsed, Prepared, RequestKey, ResultColumn, Session, StoredResponse,
@@ -75,7 +75,7 @@ use atoll_ports::session::{
 };
 use atoll_ports::site::{BranchOptions, ReadConsistency};
 use bound::{Bound, Kind};
-use constants::Instance;
+use constants::{Instance, Templated};
 use context::{SequenceValues, StatementContext};
 use parking_lot::Mutex;
 use session_views::NamedStatement;
@@ -289,6 +289,10 @@ impl Session for SqlSession {
         if let Some(statement) = self.engine.plans.parsed(sql) {
             return Ok(vec![statement]);
         }
+        if let Some((statement, offset)) = Templated::parse(sql, &self.engine.plans) {
+            self.last_parsed = Some((statement.sql.clone(), sql[..offset].chars().count() as u32));
+            return Ok(vec![statement]);
+        }
         let parsed = parse::parse(sql);
         if parsed.is_err() {
             self.engine.statement_stats.record_rejected();
@@ -312,19 +316,25 @@ impl Session for SqlSession {
     }
 
     fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
-        let tree = statement.tree.downcast_ref::<Statement>().filter(|_| !self.current.is_failed())?;
-        let cached = |sql: &Arc<str>| {
-            self.engine.plans.get(&self.plan_key(self.settings.executor(), &self.catalog(), sql, param_types)?)
+        let cached = |sql: &Arc<str>, declared: &[Option<SqlType>]| {
+            self.engine.plans.get(&self.plan_key(self.settings.executor(), &self.catalog(), sql, declared)?)
         };
-        let prepared = cached(&statement.sql).or_else(|| {
-            let (parameterized, constants) = constants::generalized(tree)?;
-            Instance::prepared(&statement.sql, cached(&parameterized.to_string().into())?, &constants)
-        })?;
+        if self.current.is_failed() {
+            return None;
+        }
+        if let Some(templated) = statement.tree.downcast_ref::<Templated>() {
+            let template =
+                cached(&templated.template.sql, &templated.declared_types()).filter(|_| param_types.is_empty());
+            return template
+                .and_then(|template| templated.instance(&statement.sql, template))
+                .or_else(|| cached(&statement.sql, param_types));
+        }
+        let (prepared, tree) = (cached(&statement.sql, param_types)?, statement.tree.downcast_ref()?);
         crate::ddl::types_with_excess_precision(tree).is_empty().then_some(prepared)
     }
 
     fn can_prepare_inline(&self, statement: &Parsed) -> bool {
-        self.current.is_failed() || statement.tree.downcast_ref::<Statement>().is_none_or(control::is_short_control)
+        self.current.is_failed() || statement.tree.downcast_ref::<Statement>().is_some_and(control::is_short_control)
     }
 
     fn can_execute_inline(&self, prepared: &Prepared) -> bool {
@@ -333,12 +343,9 @@ impl Session for SqlSession {
         self.cursors.is_empty()
             && match &bound.kind {
                 Kind::Keyed(plan) => bound.identity == *self.identity() && plan.is_bound_to(&self.catalog()),
-                Kind::Query => {
-                    let optimized = bound.cached_plan(&self.catalog()).filter(|_| self.settings.small_plans());
-                    bound.identity == *self.identity()
-                        && optimized.is_some_and(|o| o.small_plan().is_some_and(|s| s.is_likely_short()))
+                Kind::Rows(plan) => {
+                    plan.history.is_likely_short() && plan.is_valid_for(&self.catalog(), self.identity())
                 }
-                Kind::Rows(plan) => plan.is_likely_short() && plan.is_valid_for(&self.catalog(), self.identity()),
                 Kind::Control => control::is_short_control(&bound.statement),
                 Kind::Dml => bound.identity == *self.identity() && dml::is_cheap(&bound.statement, &self.catalog()),
                 _ => false,
@@ -356,23 +363,8 @@ impl Session for SqlSession {
     }
 
     async fn prepare(&mut self, statement: Parsed, param_types: &[Option<SqlType>]) -> Result<Arc<Prepared>> {
-        let tree = statement
-            .tree
-            .downcast::<Statement>()
-            .map_err(|_| Error::internal("statement was parsed by a different engine"))?;
-        for name in crate::ddl::types_with_excess_precision(&tree) {
-            self.notice(
-                "WARNING",
-                "22023",
-                format!("{name} precision reduced to maximum allowed, {MAX_SECOND_DIGITS}"),
-            );
-        }
-        let result = if self.current.is_failed() && !bound::ends_transaction(&tree) {
-            Err(transaction::failed())
-        } else {
-            let interrupt = Interrupt::new(self.canceller.clone(), self.settings.statement_timeout());
-            interrupt.scope(self.prepare_statement(statement.sql, tree, param_types)).await
-        };
+        let interrupt = Interrupt::new(self.canceller.clone(), self.settings.statement_timeout());
+        let result = interrupt.scope(self.prepare_statement(statement, param_types)).await;
         if result.is_err() {
             self.engine.statement_stats.record_rejected();
             self.current.fail();

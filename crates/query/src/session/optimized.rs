@@ -1,19 +1,18 @@
-//! The cached form of a query: its optimized plan with unbound parameters and, if the query qualifies, its
-//! [`SmallPlan`], the fast path for queries over few rows.
+//! The cached form of a query: its optimized plan with unbound parameters.
 //!
 //! Invariant: a cached query is valid for one catalog, identified by pointer.
 
 use super::describe;
 use crate::dml::params;
 use crate::pg::zones;
-use crate::read::{self, SmallPlan};
+use crate::read;
 use atoll_model::{Catalog, Result, SqlType, Value, Zone};
-use atoll_ports::cluster::Cluster;
+
 use datafusion::arrow::datatypes::FieldRef;
 use datafusion::common::ScalarValue;
-use datafusion::execution::SessionState;
+
 use datafusion::logical_expr::LogicalPlan;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// An optimized query.
 pub(super) struct OptimizedQuery {
@@ -21,7 +20,6 @@ pub(super) struct OptimizedQuery {
     pub(super) plan: LogicalPlan,
     /// The field that the plan expects for each parameter, by position.
     parameters: Vec<Option<FieldRef>>,
-    small_plan: OnceLock<Option<SmallPlan>>,
 }
 
 impl OptimizedQuery {
@@ -32,20 +30,7 @@ impl OptimizedQuery {
     pub(super) fn new(catalog: Arc<Catalog>, plan: LogicalPlan, parameters: usize) -> Result<Arc<OptimizedQuery>> {
         let mut fields = plan.get_parameter_fields().map_err(read::map_error)?;
         let parameters = (1..=parameters).map(|number| fields.remove(&format!("${number}")).flatten()).collect();
-        Ok(Arc::new(OptimizedQuery { catalog, plan, parameters, small_plan: OnceLock::new() }))
-    }
-
-    /// Returns true if [`OptimizedQuery::compile`] has been called.
-    pub(super) fn is_compiled(&self) -> bool {
-        self.small_plan.get().is_some()
-    }
-
-    pub(super) fn compile(&self, state: &SessionState, cluster: &dyn Cluster) {
-        self.small_plan.get_or_init(|| SmallPlan::try_compile(&self.plan, self.parameters.len(), state, cluster));
-    }
-
-    pub(super) fn small_plan(&self) -> Option<&SmallPlan> {
-        self.small_plan.get()?.as_ref()
+        Ok(Arc::new(OptimizedQuery { catalog, plan, parameters }))
     }
 
     /// Converts parameter values to the types that the plan expects. Returns `None` if one is missing or would be

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Maximum length of a cached statement in bytes. This bounds the memory of an entry.
-const MAX_STATEMENT_BYTES: usize = 16 << 10;
+pub(super) const MAX_STATEMENT_BYTES: usize = 16 << 10;
 
 /// The key of a plan cache entry.
 #[derive(Clone, PartialEq, Eq, Hash)]

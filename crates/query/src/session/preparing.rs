@@ -5,32 +5,53 @@
 
 use super::binder::Binder;
 use super::bound::{Bound, Kind};
-use super::constants::{self, Instance};
+use super::constants::Templated;
 use super::routing::{Executor, Router};
 use super::{SqlSession, plans};
-use crate::pg::parse::Statement;
+use crate::pg::parse::{self, Statement};
 use crate::read;
 use crate::syntax::fold;
-use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType};
+use atoll_model::{Catalog, Error, ErrorKind, MAX_SECOND_DIGITS, Result, SqlType};
 use atoll_ports::cluster::Transaction;
-use atoll_ports::session::{Prepared, ResultColumn};
+use atoll_ports::session::{Parsed, Prepared, ResultColumn};
 use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
 
 impl SqlSession {
-    /// Prepares a client's statement. If possible, reuses a shared plan whose parameters replace the statement's
-    /// constants.
+    /// Prepares a client's statement, as an instance of its template if possible.
     pub(super) async fn prepare_statement(
         &mut self,
-        sql: Arc<str>,
-        statement: Arc<Statement>,
+        statement: Parsed,
         declared: &[Option<SqlType>],
     ) -> Result<Arc<Prepared>> {
-        let instance = if declared.is_empty() { self.prepare_as_instance(&sql, &statement).await } else { None };
-        match instance {
-            Some(prepared) => Ok(prepared),
-            None => self.bind(sql, statement, declared).await,
+        let tree = match statement.tree.downcast::<Templated>() {
+            Ok(templated) => {
+                // An error is reported for the statement as it was written.
+                let Parsed { sql, tree } = templated.template.clone();
+                if declared.is_empty()
+                    && !self.current.is_failed()
+                    && let Ok(tree) = tree.downcast()
+                    && let Ok(template) = self.bind(sql, tree, &templated.declared_types()).await
+                    && let Some(instance) = templated.instance(&statement.sql, template)
+                {
+                    return Ok(instance);
+                }
+                parse::parse(&statement.sql)?.pop().map(|item| Arc::new(item.statement))
+            }
+            Err(tree) => tree.downcast::<Statement>().ok(),
+        };
+        let tree = tree.ok_or_else(|| Error::internal("statement was parsed by a different engine"))?;
+        for name in crate::ddl::types_with_excess_precision(&tree) {
+            self.notice(
+                "WARNING",
+                "22023",
+                format!("{name} precision reduced to maximum allowed, {MAX_SECOND_DIGITS}"),
+            );
         }
+        if self.current.is_failed() && !super::bound::ends_transaction(&tree) {
+            return Err(super::transaction::failed());
+        }
+        self.bind(statement.sql, tree, declared).await
     }
 
     pub(super) async fn bind(
@@ -95,17 +116,6 @@ impl SqlSession {
             Ast::Fetch { name, .. } => Some(self.cursor_columns(name)),
             _ => None,
         }
-    }
-
-    /// Prepares a query by turning its constants into parameters, so that queries that differ only in constants share
-    /// one plan.
-    pub(super) async fn prepare_as_instance(&mut self, sql: &Arc<str>, statement: &Statement) -> Option<Arc<Prepared>> {
-        let (parameterized, constants) = constants::generalized(statement)?;
-        let text: Arc<str> = parameterized.to_string().into();
-        self.plan_key(self.settings.executor(), &self.catalog(), &text, &[])?;
-        // Ignore errors here, so that they are reported for the query as it was written.
-        let shared_plan = self.bind(text, Arc::new(Statement::Sql(Box::new(parameterized))), &[]).await.ok()?;
-        Instance::prepared(sql, shared_plan, &constants)
     }
 
     /// Rebinds a statement after the catalog or the session's role has changed.

@@ -1,4 +1,4 @@
-//! Query execution: tries the fast path (a small plan) first, and falls back to the general planner.
+//! Runs the queries that only DataFusion's SQL planner can bind.
 //!
 //! Invariant: an error in the first batch is returned as the statement's error, so the statement can be retried before
 //! the client has received any rows.
@@ -10,11 +10,11 @@ use super::settings::Settings;
 use super::{SqlSession, deadline, locking, timed_out, volatile_ctes};
 use crate::dml;
 use crate::pg::parse::Statement;
-use atoll_model::{Error, ErrorKind, Result, SqlType, Value};
+use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::{BatchStream, Canceller, Execution, Prepared};
 use datafusion::arrow::datatypes::{DataType, SchemaRef};
-use datafusion::common::runtime::SpawnedTask;
+
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::ast::Statement as Ast;
 use futures::{StreamExt as _, stream};
@@ -37,35 +37,8 @@ impl SqlSession {
         if bound.has_locking_clause || bound.materializes_ctes {
             return Box::pin(run_with_materialization(self.context(txn, bound, params)?, bound, prepared)).await;
         }
-        let params = dml::params::with_fixed_scale(&bound.param_types, params).into_owned();
-        let optimized = match bound.cached_plan(&txn.catalog()).filter(|optimized| optimized.is_compiled()) {
-            Some(optimized) => optimized,
-            None => Box::pin(bound.optimize(&self.context(txn, bound, vec![])?)).await?,
-        };
-        let small_plan = optimized.small_plan().filter(|_| self.settings.small_plans());
-        let expected_short = small_plan.is_some_and(|small_plan| small_plan.is_likely_short());
-        if let Some(small_plan) = small_plan
-            && let Some(arguments) = optimized.arguments(&params, &bound.param_types, &bound.identity.zone)?
-            && let Some(batch) = small_plan.run(&**txn, &*self.engine.cluster, arguments).await?
-        {
-            return stream_result(
-                prepared,
-                batch.schema(),
-                stream::iter((batch.num_rows() > 0).then_some(Ok(batch))).boxed(),
-            );
-        }
-        let (cx, bound, prepared) = (self.context(txn, bound, params)?, bound.clone(), prepared.clone());
-        let general_query = Box::pin(async move { start_query(&cx, &bound.plan(&cx).await?, &prepared).await });
-        // The query was expected to be short, so it started on a thread shared with other connections. Move it to the
-        // worker runtime.
-        let Some(workers) = self.engine.workers.get().filter(|_| expected_short) else { return general_query.await };
-        let task = {
-            let _runtime_guard = workers.enter();
-            SpawnedTask::spawn(general_query)
-        };
-        task.join_unwind()
-            .await
-            .unwrap_or_else(|_| Err(Error::new(ErrorKind::AdminShutdown, "server is shutting down")))
+        let cx = self.context(txn, bound, params)?;
+        Box::pin(async move { start_query(&cx, &bound.plan(&cx).await?, prepared).await }).await
     }
 }
 

@@ -12,15 +12,22 @@ use crate::read::{ExplainOptions, Interrupt};
 use crate::row::{self, RowPlan, RunContext};
 use atoll_model::{Error, ErrorKind, Result, Value};
 use atoll_ports::cluster::Transaction;
-use atoll_ports::session::{BatchStream, Execution, Prepared};
+use atoll_ports::session::{BatchStream, Execution, Prepared, ResultColumn};
+use atoll_sql::types::Datum;
+use datafusion::arrow::datatypes::Schema;
+use datafusion::common::runtime::SpawnedTask;
 use datafusion::sql::sqlparser::ast::Statement as Ast;
 use std::sync::Arc;
+
 use std::time::{Duration, Instant};
 
 impl SqlSession {
     fn run_context(&self, txn: &Arc<dyn Transaction>, timeout: Duration) -> RunContext {
         RunContext {
             txn: txn.clone(),
+            engine: self.engine.read_engine.clone(),
+            started_at: crate::clock::now(),
+            allows_batches: self.settings.executor() != Executor::Rows,
             cluster: self.engine.cluster.clone(),
             session: self.view(txn),
             interrupt: Interrupt::new(self.canceller.clone(), timeout),
@@ -36,8 +43,14 @@ impl SqlSession {
     ) -> Result<Execution> {
         let started_at = Instant::now();
         let parameters = plan.parameters(params, &prepared.param_types, self.current.start_time())?;
-        let result = row::run(plan, self.run_context(txn, self.settings.statement_timeout()), parameters).await;
-        plan.record_duration(started_at.elapsed());
+        let cx = self.run_context(txn, self.settings.statement_timeout());
+        if self.may_be_large_query(plan) {
+            return self.run_query(plan, cx, parameters).await;
+        }
+        let result = row::run(plan, cx, parameters).await;
+        if !plan.may_be_large {
+            plan.history.record_duration(started_at.elapsed());
+        }
         Ok(match result? {
             Execution::Batches { columns, schema, stream, tag } => {
                 Execution::Batches { columns, schema, stream: self.make_cancellable(stream), tag }
@@ -46,9 +59,43 @@ impl SqlSession {
         })
     }
 
+    fn may_be_large_query(&self, plan: &RowPlan) -> bool {
+        plan.may_be_large && !plan.writes() && self.settings.executor() != Executor::Rows
+    }
+
+    /// Runs a query of unknown size.
+    async fn run_query(&mut self, plan: &Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<Execution> {
+        let (started_at, is_inline, columns) = (Instant::now(), plan.history.is_likely_short(), plan.columns.clone());
+        // A remote site gets one statement from the batch executor, instead of one for each lookup.
+        let may_be_small = self.settings.small_plans() && !plan.has_effects && !plan.reads_remote_site(&*cx.cluster);
+        if may_be_small
+            && plan.history.begin_run()
+            && let Some(rows) = row::run_small(plan, &cx, &parameters).await?
+        {
+            plan.history.record_duration(started_at.elapsed());
+            return Ok(Execution::Rows { columns, rows, tag: "SELECT" });
+        }
+        let query = Box::pin(cx.interrupt.clone().scope(row::run_large(plan.clone(), cx, parameters)));
+        let stream = match self.engine.workers.get().filter(|_| is_inline) {
+            None => query.await?,
+            // The query has started on a thread that it shares with other connections.
+            Some(workers) => {
+                let task = {
+                    let _runtime_guard = workers.enter();
+                    SpawnedTask::spawn(query)
+                };
+                task.join_unwind()
+                    .await
+                    .map_err(|_| Error::new(ErrorKind::AdminShutdown, "server is shutting down"))??
+            }
+        };
+        let (schema, stream) = (Arc::new(Schema::empty()), self.make_cancellable(stream));
+        Ok(Execution::Batches { columns, schema, stream, tag: "SELECT" })
+    }
+
     /// Starts the query of a cursor. Each FETCH has its own timeout.
-    pub(super) fn open_row_cursor(
-        &self,
+    pub(super) async fn open_row_cursor(
+        &mut self,
         txn: &Arc<dyn Transaction>,
         plan: &Arc<RowPlan>,
         prepared: &Prepared,
@@ -58,10 +105,39 @@ impl SqlSession {
             return Err(Error::unsupported("DECLARE CURSOR must not contain data-modifying statements in WITH"));
         }
         let parameters = plan.parameters(params, &prepared.param_types, self.current.start_time())?;
-        Ok(row::open_cursor(plan, self.run_context(txn, Duration::ZERO), parameters))
+        let cx = self.run_context(txn, Duration::ZERO);
+        Ok(if self.may_be_large_query(plan) {
+            row::run_large(plan.clone(), cx, parameters).await?
+        } else {
+            row::open_cursor(plan, cx, parameters)
+        })
     }
 
-    /// Runs EXPLAIN. It shows the row executor's plan if the planner has none, or if `atoll.executor` is `rows`.
+    /// Binds the query or change within EXPLAIN or COPY, and checks its privileges. Returns `None` if that is left to the
+    /// planner.
+    fn bind_inner(&self, txn: &dyn Transaction, prepared: &Prepared) -> Result<Option<Arc<RowPlan>>> {
+        let (catalog, identity) = (txn.catalog(), self.identity());
+        let bind = |text: String| RowPlan::bind(&text, &self.engine.definitions(&catalog), identity, &[]).ok();
+        let Some(plan) = parse::inner_statement(&prepared.sql).and_then(bind) else { return Ok(None) };
+        privileges::check_accesses(plan.accesses(), &self.authorization_context(catalog), &identity.current_user)?;
+        Ok(Some(Arc::new(plan)))
+    }
+
+    /// Starts the query of `COPY (…) TO`, unless it needs the planner.
+    pub(super) async fn start_copy_query(
+        &mut self,
+        txn: &Arc<dyn Transaction>,
+        prepared: &Prepared,
+        params: &[Value],
+    ) -> Result<Option<(Vec<ResultColumn>, BatchStream)>> {
+        let plan = self.bind_inner(&**txn, prepared)?.filter(|plan| plan.is_preferred() && !plan.writes_or_locks());
+        let Some(plan) = plan else { return Ok(None) };
+        let parameters = plan.parameters(params, &prepared.param_types, self.current.start_time())?;
+        let cx = self.run_context(txn, self.settings.statement_timeout());
+        Ok(Some((plan.columns.clone(), row::run_large(plan, cx, parameters).await?)))
+    }
+
+    /// Runs EXPLAIN. For a statement that writes or locks, it shows the planner's plan if there is one.
     pub(super) async fn explain_any(
         &mut self,
         txn: &Arc<dyn Transaction>,
@@ -69,30 +145,19 @@ impl SqlSession {
         prepared: &Prepared,
         params: &[Value],
     ) -> Result<Execution> {
-        let planned = match self.settings.executor() {
-            Executor::Rows => None,
-            _ => Some(self.explain(txn, bound, params.to_vec()).await),
+        let Some(plan) = self.bind_inner(&**txn, prepared)? else {
+            return self.explain(txn, bound, params.to_vec()).await;
         };
-        let (catalog, identity) = (txn.catalog(), self.identity());
-        let needs_row_plan =
-            planned.as_ref().is_none_or(|result| result.as_ref().is_err_and(routing::may_be_planner_limit));
-        let text = (needs_row_plan && is_plain_explain(&bound.statement))
-            .then_some(&*prepared.sql)
-            .and_then(parse::inner_statement);
-
-        let plan = text.and_then(|text| RowPlan::bind(&text, &self.engine.definitions(&catalog), identity, &[]).ok());
-        match (plan, planned) {
-            (Some(plan), _) => {
-                privileges::check_accesses(
-                    plan.accesses(),
-                    &self.authorization_context(catalog),
-                    &identity.current_user,
-                )?;
-                Ok(text_rows("QUERY PLAN", row::explain(&plan), "EXPLAIN"))
+        if self.settings.executor() != Executor::Rows && (plan.writes_or_locks() || !plan.is_preferred()) {
+            match self.explain(txn, bound, params.to_vec()).await {
+                Err(error) if routing::may_be_planner_limit(&error) => {}
+                result => return result,
             }
-            (None, Some(result)) => result,
-            (None, None) => self.explain(txn, bound, params.to_vec()).await,
         }
+        let parameters = plan.parameters(params, &prepared.param_types, self.current.start_time())?;
+        let cx = self.run_context(txn, self.settings.statement_timeout());
+        let lines = row::explain(&plan, cx, &parameters, &explain_options(&bound.statement)?).await?;
+        Ok(text_rows("QUERY PLAN", lines, "EXPLAIN"))
     }
 
     /// Runs a statement on the row executor after the planner has failed with `error` before it changed anything. The
@@ -130,21 +195,15 @@ impl SqlSession {
             &self.authorization_context(catalog),
             &self.identity().current_user,
         )?;
-        // An error at a site may have aborted the transaction there, and the planner needs less memory.
-        self.run_rows(txn, &plan, prepared, params).await.map_err(|second| {
-            if second.kind().sqlstate().starts_with("25") || second.kind() == ErrorKind::OutOfMemory {
-                error
-            } else {
-                second
-            }
-        })
+        self.run_rows(txn, &plan, prepared, params).await.map_err(|second| row::better_error(error, second))
     }
 }
 
-/// Returns true for an EXPLAIN that neither runs its statement nor asks for JSON.
-fn is_plain_explain(statement: &Statement) -> bool {
-    let Statement::Sql(ast) = statement else { return false };
-    let Ast::Explain { analyze, verbose, format, options, .. } = ast.as_ref() else { return false };
-    ExplainOptions::parse(*analyze, *verbose, format.as_ref(), options.as_deref())
-        .is_ok_and(|options| !options.analyze && !options.json)
+fn explain_options(statement: &Statement) -> Result<ExplainOptions> {
+    match statement {
+        Statement::Sql(ast) if let Ast::Explain { analyze, verbose, format, options, .. } = ast.as_ref() => {
+            ExplainOptions::parse(*analyze, *verbose, format.as_ref(), options.as_deref())
+        }
+        _ => Err(Error::internal("statement is not EXPLAIN")),
+    }
 }

@@ -172,7 +172,7 @@ impl SqlSession {
             Kind::Query | Kind::Dml => Box::pin(self.run_planned(txn, bound, prepared, params)).await,
             Kind::Rows(plan) => Box::pin(self.run_rows(txn, plan, prepared, params)).await,
             Kind::Explain => Box::pin(self.explain_any(txn, bound, prepared, params)).await,
-            Kind::Copy => Box::pin(self.copy(txn, bound, params.to_vec())).await,
+            Kind::Copy => Box::pin(self.copy(txn, bound, prepared, params.to_vec())).await,
             Kind::Ddl => Box::pin(self.run_ddl(txn, bound, params.to_vec())).await,
             Kind::Control => Err(Error::internal("control statement reached the query executor")),
         }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: every row that satisfies the conditions satisfies each of their bounds.
 
-use super::{Conversion, Expr, ExprKind, FunctionCall, Relation, Scan, Subquery, Table, Test};
+use super::{ColumnId, Conversion, Expr, ExprKind, FunctionCall, Join, Relation, Scan, Subquery, Table, Test};
 use crate::catalog::TypeId;
 
 /// A condition that compares a column with values that do not depend on the scanned row.
@@ -189,4 +189,35 @@ pub fn scans(root: &Relation) -> Vec<(&Scan, Vec<&Expr>)> {
         }
     }
     found
+}
+
+/// Finds an equality by which a join can look up the rows of a view or a subquery on its right in an index. Returns the
+/// indexed table, the right column and the value from the left.
+pub fn lookup_key(join: &Join) -> Option<(&Table, ColumnId, &Expr)> {
+    let right = join.right.columns();
+    let equalities = join.condition.conjuncts().into_iter().filter_map(Expr::as_equality);
+    equalities.flat_map(|(a, b)| [(a, b), (b, a)]).find_map(|(key, value)| {
+        let column = key.as_column().filter(|_| !value.reads(|read| right.contains(&read)) && !value.is_volatile())?;
+        Some((indexed_source(&join.right, column)?, column, value))
+    })
+}
+
+/// Returns the table from which a relation copies a column, if an index begins with that column.
+fn indexed_source(mut relation: &Relation, mut column: ColumnId) -> Option<&Table> {
+    loop {
+        let (input, defined): (&Relation, &[(ColumnId, Expr)]) = match relation {
+            Relation::Scan(scan) => {
+                let mut leading = scan.table.indexes.iter().filter_map(|index| index.first());
+                return leading.any(|at| scan.columns[*at] == column && scan.sample.is_none()).then_some(&scan.table);
+            }
+            Relation::Filter(input, _) | Relation::Project(input, _) => (input, &[]),
+            Relation::Map(input, columns) => (input, columns),
+            Relation::Aggregate(input, aggregate) if aggregate.sets.len() == 1 => (input, &aggregate.keys),
+            _ => return None,
+        };
+        if let Some((_, source)) = defined.iter().find(|(own, _)| *own == column) {
+            column = source.as_column()?;
+        }
+        relation = input;
+    }
 }

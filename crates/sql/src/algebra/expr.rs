@@ -9,6 +9,7 @@ use crate::functions::{self, Implementation};
 use crate::stack;
 use crate::syntax::tree::Position;
 use crate::types::{Datum, Type};
+use atoll_model::{Error, ErrorKind};
 
 /// An expression with its type.
 #[derive(Debug)]
@@ -180,11 +181,14 @@ pub struct Subquery {
 }
 
 impl Subquery {
+    /// Returns the error for a second row of [`SubqueryKind::Single`].
+    pub fn too_many_rows() -> Error {
+        Error::new(ErrorKind::Cardinality, "more than one row returned by a subquery used as an expression")
+    }
+
     /// For `outer IN (SELECT inner …)` without correlation, returns both expressions.
     pub fn as_membership(&self) -> Option<(&Expr, &Expr)> {
-        let ExprKind::Call(call) = &self.value.kind else { return None };
-        let [outer, inner] = call.arguments.as_slice() else { return None };
-        (self.kind == SubqueryKind::Any && !self.correlated && call.comparison() == Some("=")).then_some((outer, inner))
+        self.value.as_equality().filter(|_| self.kind == SubqueryKind::Any && !self.correlated)
     }
 }
 
@@ -272,6 +276,11 @@ impl Expr {
         Expr::new(ExprKind::Constant(value.into()), ty, Position::default())
     }
 
+    /// Creates a reference to a column without a position.
+    pub fn column(column: ColumnId, ty: impl Into<Type>) -> Self {
+        Expr::new(ExprKind::Column(column), ty, Position::default())
+    }
+
     /// Returns the conjunction of the conditions, which is true if there are none.
     pub fn conjunction(mut conditions: Vec<Expr>) -> Self {
         match conditions.len() {
@@ -297,6 +306,22 @@ impl Expr {
     pub fn as_column(&self) -> Option<ColumnId> {
         match self.kind {
             ExprKind::Column(column) => Some(column),
+            _ => None,
+        }
+    }
+
+    /// Returns the operands of an equality that agrees with their comparison keys.
+    pub fn as_equality(&self) -> Option<(&Expr, &Expr)> {
+        match &self.kind {
+            ExprKind::Call(call) if call.comparison() == Some("=") => Some((&call.arguments[0], &call.arguments[1])),
+            _ => None,
+        }
+    }
+
+    /// Returns the value, if the expression is a constant.
+    pub fn as_constant(&self) -> Option<&Datum> {
+        match &self.kind {
+            ExprKind::Constant(value) => Some(value),
             _ => None,
         }
     }

@@ -112,7 +112,10 @@ fn can_look_up(join: &Join) -> bool {
     matches!(join.kind, JoinKind::Inner | JoinKind::Left)
         && !join.lateral
         && !join.right.is_volatile()
-        && reach(&join.right, &[&join.condition]) < reach(&join.right, &[])
+        && match filtered_scan(&join.right) {
+            Some(_) => reach(&join.right, &[&join.condition]) < reach(&join.right, &[]),
+            None => super::lookup_key(join).is_some(),
+        }
 }
 
 /// Estimates how much a relation reads if the conditions are applied to it.

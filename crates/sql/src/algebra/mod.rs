@@ -21,7 +21,7 @@ mod verify;
 mod visit;
 
 pub use crate::stack::Child;
-pub use bounds::{Bound, BoundKind, Reach, bounds, filtered_scan, scans};
+pub use bounds::{Bound, BoundKind, Reach, bounds, filtered_scan, lookup_key, scans};
 pub use expr::*;
 pub use modify::*;
 pub(crate) use prune::remove_unused_columns;
@@ -67,6 +67,7 @@ impl Plan {
     pub fn optimize(&mut self) {
         pushdown::push_down_filters(&mut self.root);
         joins::plan_joins(&mut self.root);
+        move_subqueries_to_input(&mut self.root, &mut self.column_types);
         self.root.walk_exprs_mut(&mut Expr::mark_waiting);
     }
 }

@@ -3,8 +3,9 @@
 //! Invariant: scans read the table as it was at the start of the statement, and a statement changes each row at most
 //! once.
 
-use super::{ColumnId, Expr, Table};
+use super::{ColumnId, Expr, ExprKind, Relation, Table};
 use crate::syntax::tree::Name;
+use crate::types::Type;
 use std::sync::Arc;
 
 /// Applies at most one action for each input row. The output has the rows for which the table was changed.
@@ -77,4 +78,23 @@ pub struct ConflictUpdate {
     pub filter: Option<Expr>,
     /// The update.
     pub assignments: Assignments,
+}
+
+/// Makes the input of an UPDATE compute the new values that have a correlated subquery. An executor can then turn the
+/// subqueries into joins.
+pub(super) fn move_subqueries_to_input(mut relation: &mut Relation, column_types: &mut Vec<Type>) {
+    while let Relation::With(input, _) | Relation::Project(input, _) | Relation::Map(input, _) = relation {
+        relation = input;
+    }
+    let Relation::Modify(input, modify) = relation else { return };
+    let [(None, Action::Update(Assignments { shared, values }))] = modify.actions.as_mut_slice() else { return };
+    let mut columns = Vec::new();
+    for (_, value) in values.iter_mut().filter(|(_, value)| shared.is_empty() && !value.is_volatile()) {
+        if value.any(&mut |part| matches!(&part.kind, ExprKind::Subquery(subquery) if subquery.correlated)) {
+            let (column, ty) = (ColumnId(column_types.len() as u32), value.ty.clone());
+            column_types.push(ty.clone());
+            columns.push((column, std::mem::replace(value, Expr::column(column, ty))));
+        }
+    }
+    **input = std::mem::take(&mut **input).map(columns);
 }

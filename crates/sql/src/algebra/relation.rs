@@ -74,6 +74,8 @@ pub enum Relation {
 pub struct Scan {
     /// The table.
     pub table: Arc<Table>,
+    /// The name that the statement gives the table, for EXPLAIN.
+    pub alias: Option<crate::syntax::tree::Name>,
     /// One output column for each column of the table.
     pub columns: Vec<ColumnId>,
     /// The `bytea` output column that identifies the row. It is never NULL.
@@ -134,6 +136,13 @@ pub struct Aggregate {
     pub calls: Vec<(ColumnId, AggregateCall)>,
     /// The results of GROUPING, with its arguments as indexes into `keys`.
     pub groupings: Vec<(ColumnId, Vec<usize>)>,
+}
+
+impl Aggregate {
+    /// Returns the result of GROUPING over `keys` in a grouping set.
+    pub fn grouping(set: &[usize], keys: &[usize]) -> i32 {
+        keys.iter().fold(0, |mask, key| mask << 1 | i32::from(!set.contains(key)))
+    }
 }
 
 /// A call of an aggregate.

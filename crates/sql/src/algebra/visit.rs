@@ -184,6 +184,12 @@ impl Expr {
         stack::grow(|| self.for_each_operand(&mut |operand| operand.walk(visit)));
     }
 
+    /// Like [`Expr::walk`], with mutable access.
+    pub fn walk_mut(&mut self, visit: &mut dyn FnMut(&mut Expr)) {
+        visit(self);
+        stack::grow(|| self.for_each_operand_mut(&mut |operand| operand.walk_mut(visit)));
+    }
+
     /// Returns true if `test` holds for an expression that [`Expr::walk`] visits.
     pub fn any(&self, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
         let mut found = false;

@@ -149,7 +149,7 @@ fn stored(b: &mut Binder<'_>, table: &Arc<Table>, access: usize, visible_name: &
             wait: lock.wait,
         });
         return Ok(Source {
-            relation: Relation::Scan(Box::new(scan)),
+            relation: Relation::Scan(Box::new(Scan { alias: Some(visible_name.clone()), ..scan })),
             items: vec![item],
             locks: locks.into_iter().collect(),
         });
@@ -192,7 +192,7 @@ pub(super) fn scan(b: &mut Binder<'_>, table: &Arc<Table>, access: usize) -> (Sc
     }
     let item = table_item(b, table, Some(access), &columns);
     let read = (0..columns.len()).collect();
-    (Scan { table: Arc::clone(table), columns, row_id, sample: None, read, identifies_rows: true }, item)
+    (Scan { table: Arc::clone(table), alias: None, columns, row_id, sample: None, read, identifies_rows: true }, item)
 }
 
 /// Binds TABLESAMPLE. Both methods choose each row independently, because tables have no pages.

@@ -6,9 +6,9 @@ use super::buffer::{self, Usage};
 use super::cursor::{Cursor, Operator};
 use super::expression::{allows, evaluate, evaluate_all};
 use super::machine::Machine;
-use super::operators::{self, Hints};
+
 use super::scalar;
-use crate::algebra::{Aggregate, AggregateCall, ArgumentOrder, Expr, FunctionCall, Order, Relation};
+use crate::algebra::{Aggregate, AggregateCall, ArgumentOrder, Expr, FunctionCall, Order};
 use crate::catalog::FunctionKind;
 use crate::functions::{Accumulator, Implementation};
 use crate::types::{Datum, Type};
@@ -16,7 +16,7 @@ use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
 use std::collections::HashMap;
 
-pub(super) async fn open<'a>(m: &mut Machine<'a>, input: &'a Relation, aggregate: &'a Aggregate) -> Result<Cursor<'a>> {
+pub(super) async fn open<'a>(m: &mut Machine<'a>, input: Cursor<'a>, aggregate: &'a Aggregate) -> Result<Cursor<'a>> {
     let mut usage = m.usage();
     let sets = aggregate.sets.iter().zip(read_groups(m, input, aggregate, &mut usage).await?);
     let groups: Vec<_> =
@@ -38,7 +38,7 @@ impl<'a> Operator<'a> for Groups<'a> {
             m.set(*column, if set.contains(&index) { value } else { Datum::Null });
         }
         for (column, keys) in &aggregate.groupings {
-            m.set(*column, Datum::Int4(keys.iter().fold(0, |mask, key| mask << 1 | i32::from(!set.contains(key)))));
+            m.set(*column, Datum::Int4(Aggregate::grouping(set, keys)));
         }
         for ((column, call), state) in aggregate.calls.iter().zip(group.states) {
             let direct = evaluate_all(m, &call.direct_arguments).await?;
@@ -57,7 +57,7 @@ struct Group {
 /// Returns the groups of each set, in the order of their first rows.
 async fn read_groups<'a>(
     m: &mut Machine<'a>,
-    input: &'a Relation,
+    mut input: Cursor<'a>,
     aggregate: &'a Aggregate,
     usage: &mut Usage,
 ) -> Result<Vec<Vec<Group>>> {
@@ -65,7 +65,7 @@ async fn read_groups<'a>(
         Ok(Group { keys, states: aggregate.calls.iter().map(|(_, call)| State::new(call)).collect::<Result<_>>()? })
     };
     let mut sets: Vec<(Vec<Group>, HashMap<_, usize>)> = aggregate.sets.iter().map(|_| Default::default()).collect();
-    let mut input = operators::open(m, input, Hints::default()).await?;
+
     while input.advance(m).await? {
         let (mut keys, mut rows) = (Vec::new(), Vec::new());
         for (_, key) in &aggregate.keys {

@@ -1,6 +1,6 @@
 //! The evaluator's access to stored rows, sequences and the session. These are the calls that may have to wait.
 
-use crate::algebra::{LockStrength, LockWait, Order, Table, UniqueKey};
+use crate::algebra::{ColumnId, LockStrength, LockWait, Order, Relation, Table, UniqueKey};
 use crate::catalog::Function;
 use crate::types::Datum;
 use atoll_macros::dyn_async;
@@ -91,6 +91,15 @@ pub enum Locked {
     Skipped,
 }
 
+/// One statement's share of the memory for all statements.
+pub trait MemoryPool: Send + Sync {
+    /// Sets the size of the share.
+    ///
+    /// # Errors
+    /// 53200 if the share cannot grow to that size.
+    fn resize(&self, bytes: usize) -> Result<()>;
+}
+
 /// The database as one statement sees it.
 ///
 /// The evaluator checks NOT NULL and CHECK constraints. The backend checks unique and foreign keys, which it may do
@@ -106,6 +115,16 @@ pub trait Backend: Send {
 
     /// Starts to read the rows that the table had at the start of the statement.
     fn scan(&mut self, request: ScanRequest<'_>) -> Result<Box<dyn TableRows>>;
+
+    /// Returns the columns and the rows of a relation if the backend computes it instead of the evaluator.
+    fn compute(&mut self, _relation: &Relation) -> Option<(Vec<ColumnId>, Box<dyn TableRows>)> {
+        None
+    }
+
+    /// Returns the pool that bounds the rows in the evaluator's operators. Without one, a fixed limit applies.
+    fn memory_pool(&self) -> Option<Box<dyn MemoryPool>> {
+        None
+    }
 
     /// Returns the current row that equals `values` in the columns of `key`, including rows that this statement wrote.
     async fn find_conflict(&mut self, table: &Table, key: &UniqueKey, values: &[Datum]) -> Result<Option<StoredRow>>;

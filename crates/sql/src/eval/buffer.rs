@@ -1,5 +1,6 @@
 //! The limit on rows in memory, and the keys by which they are sorted and matched.
 
+use super::backend::MemoryPool;
 use crate::algebra::Order;
 use crate::types::Datum;
 use atoll_model::{Error, ErrorKind, Result};
@@ -9,6 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The maximum size of the rows that the operators of a statement keep in memory.
 pub(super) const MAX_BUFFERED_BYTES: usize = 1 << 30;
+/// The unit in which memory is taken from a pool.
+const POOL_STEP_BYTES: usize = 1 << 20;
 /// The approximate overhead of a row or a key in a collection.
 const ENTRY_BYTES: usize = 48;
 
@@ -16,10 +19,33 @@ const ENTRY_BYTES: usize = 48;
 #[derive(Default)]
 pub(super) struct Usage {
     own: usize,
-    total: Arc<AtomicUsize>,
+    total: Arc<Total>,
+}
+
+#[derive(Default)]
+struct Total {
+    bytes: AtomicUsize,
+    pool: Option<Box<dyn MemoryPool>>,
+}
+
+impl Total {
+    fn record_change(&self, before: usize, after: usize) -> Result<()> {
+        match &self.pool {
+            Some(pool) if before / POOL_STEP_BYTES != after / POOL_STEP_BYTES => pool.resize(after),
+            None if after > MAX_BUFFERED_BYTES => {
+                let message = format!("intermediate results exceed the limit of {} MiB", MAX_BUFFERED_BYTES >> 20);
+                Err(Error::new(ErrorKind::OutOfMemory, message))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Usage {
+    pub fn new(pool: Option<Box<dyn MemoryPool>>) -> Usage {
+        Usage { own: 0, total: Arc::new(Total { bytes: AtomicUsize::new(0), pool }) }
+    }
+
     /// Returns an empty share of the same statement.
     pub fn sibling(&self) -> Usage {
         Usage { own: 0, total: Arc::clone(&self.total) }
@@ -29,15 +55,15 @@ impl Usage {
     pub fn add(&mut self, key: &[u8], values: &[Datum]) -> Result<()> {
         let bytes = ENTRY_BYTES + key.len() + values.iter().map(Datum::memory_size).sum::<usize>();
         self.own += bytes;
-        if self.total.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_BUFFERED_BYTES {
-            let message = format!("intermediate results exceed the limit of {} MiB", MAX_BUFFERED_BYTES >> 20);
-            return Err(Error::new(ErrorKind::OutOfMemory, message));
-        }
-        Ok(())
+        let before = self.total.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.total.record_change(before, before + bytes)
     }
 
     pub fn clear(&mut self) {
-        self.total.fetch_sub(std::mem::take(&mut self.own), Ordering::Relaxed);
+        let bytes = std::mem::take(&mut self.own);
+        let before = self.total.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        // This fails only if the statement has already failed for lack of memory.
+        let _ = self.total.record_change(before, before - bytes);
     }
 }
 

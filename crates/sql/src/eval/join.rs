@@ -8,7 +8,7 @@ use super::cursor::{Cursor, Operator, Step};
 use super::expression::{evaluate, is_true};
 use super::machine::Machine;
 use super::operators::{self, Hints};
-use crate::algebra::{self, ColumnId, Expr, ExprKind, Join, JoinKind};
+use crate::algebra::{self, ColumnId, Expr, Join, JoinKind};
 use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::Result;
@@ -23,7 +23,22 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, join: &'a Join, hints: Hints<'
     let keeps_order = matches!(join.kind, JoinKind::Inner | JoinKind::Left);
     let left = operators::open(m, &join.left, if keeps_order { hints.approximate() } else { Hints::default() }).await?;
     let (is_ordered, columns) = (left.is_ordered, join.right.columns());
-    let joined = Joined { join, left, columns, lookups: 0, table: None, candidates: Candidates::None, pads: false };
+    let (indexed, key) = match join.lookup.then(|| algebra::filtered_scan(&join.right)) {
+        Some(Some((scan, _))) => (Some(&*scan.table), None),
+        Some(None) => algebra::lookup_key(join).map(|(table, column, value)| (table, (column, value))).unzip(),
+        None => (None, None),
+    };
+    let joined = Joined {
+        join,
+        indexed,
+        key,
+        left,
+        columns,
+        lookups: 0,
+        table: None,
+        candidates: Candidates::None,
+        pads: false,
+    };
     Ok(Cursor::new(joined).ordered(is_ordered))
 }
 
@@ -32,6 +47,10 @@ struct Joined<'a> {
     left: Cursor<'a>,
     /// The columns of the right input.
     columns: Vec<ColumnId>,
+    /// The table in which right rows can be looked up.
+    indexed: Option<&'a algebra::Table>,
+    /// If that table is within a view or a subquery, the right column and the value to look up.
+    key: Option<(ColumnId, &'a Expr)>,
     lookups: u64,
     table: Option<HashTable<'a>>,
     candidates: Candidates<'a>,
@@ -80,7 +99,10 @@ impl<'a> Joined<'a> {
         let join = self.join;
         if join.lateral || (self.table.is_none() && self.prefers_lookup(m)) {
             self.lookups += 1;
-            let hints = Hints { conditions: vec![&join.condition], ..Hints::default() };
+            let mut hints = Hints { conditions: vec![&join.condition], ..Hints::default() };
+            if let Some((column, value)) = self.key {
+                hints.keys.push((column, evaluate(m, value).await?));
+            }
             let rows = operators::open(m, &join.right, hints).await?;
             return Ok(Candidates::Matching(rows.then(Step::Filter(&join.condition))));
         }
@@ -91,11 +113,9 @@ impl<'a> Joined<'a> {
 
     /// Returns true until the lookups have cost as much as reading the table, or if the table is too large for memory.
     fn prefers_lookup(&self, m: &Machine<'_>) -> bool {
-        let Some((scan, _)) = self.join.lookup.then(|| algebra::filtered_scan(&self.join.right)).flatten() else {
-            return false;
-        };
+        let Some(table) = self.indexed else { return false };
         self.lookups < MIN_LOOKUPS || {
-            let TableSize { rows, bytes } = m.backend.size(&scan.table);
+            let TableSize { rows, bytes } = m.backend.size(table);
             let in_memory =
                 bytes.saturating_add(rows.saturating_mul(((self.columns.len() + 4) * size_of::<Datum>()) as u64));
             self.lookups < rows / ROWS_PER_LOOKUP || in_memory > MAX_BUFFERED_BYTES as u64 / 4
@@ -186,10 +206,7 @@ fn equalities<'a>(join: &'a Join, right: &[ColumnId]) -> (Vec<&'a Expr>, Vec<&'a
             && !expr.reads(|column| other.contains(&column))
             && !expr.is_volatile()
     };
-    let pairs = join.condition.conjuncts().into_iter().filter_map(|condition| match &condition.kind {
-        ExprKind::Call(call) if call.comparison() == Some("=") => Some((&call.arguments[0], &call.arguments[1])),
-        _ => None,
-    });
+    let pairs = join.condition.conjuncts().into_iter().filter_map(Expr::as_equality);
     pairs
         .flat_map(|(a, b)| [(a, b), (b, a)])
         .filter(|(a, b)| is_key(a, &left, right) && is_key(b, right, &left))

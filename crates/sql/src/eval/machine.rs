@@ -42,6 +42,7 @@ impl<'a> Machine<'a> {
         environment: &'a dyn Environment,
     ) -> Self {
         Machine {
+            memory: Usage::new(backend.memory_pool()),
             backend,
             environment,
             parameters,
@@ -52,7 +53,7 @@ impl<'a> Machine<'a> {
             results: HashMap::new(),
             value_sets: HashMap::new(),
             changed: HashSet::new(),
-            memory: Usage::default(),
+
             steps: 0,
         }
     }

@@ -10,7 +10,9 @@ mod aggregate;
 mod backend;
 mod buffer;
 mod cursor;
+mod detached;
 mod expression;
+mod fold;
 mod frame;
 mod join;
 mod limit;
@@ -28,9 +30,13 @@ mod subquery;
 mod subscript;
 mod window;
 
-pub use backend::{Backend, LockRequest, Locked, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize};
+pub use backend::{
+    Backend, LockRequest, Locked, MemoryPool, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize,
+};
+pub use detached::{Detached, evaluate_rows};
+pub use fold::{Constants, SessionCall};
 
-use crate::algebra::{ColumnId, Plan};
+use crate::algebra::{ColumnId, Plan, Relation};
 use crate::functions::Environment;
 use crate::types::Datum;
 use atoll_model::{Error, Result};
@@ -61,9 +67,23 @@ impl<'a> Execution<'a> {
         if parameters.len() != plan.parameters.len() {
             return Err(Error::internal("the number of parameters differs from that of the plan"));
         }
-        let mut machine = Machine::new(plan.column_types.len(), parameters, backend, environment);
-        scan::announce(&mut machine, &plan.root)?;
-        Ok(Execution { machine, cursor: operators::lazy(&plan.root, Default::default()), columns: plan.root.columns() })
+        Execution::of_relation(&plan.root, plan.column_types.len(), parameters, backend, environment)
+    }
+
+    /// Starts a part of a plan that has `columns` columns in total.
+    ///
+    /// # Errors
+    /// Those of [`Backend::announce`].
+    pub fn of_relation(
+        relation: &'a Relation,
+        columns: usize,
+        parameters: &'a [Datum],
+        backend: &'a mut dyn Backend,
+        environment: &'a dyn Environment,
+    ) -> Result<Self> {
+        let mut machine = Machine::new(columns, parameters, backend, environment);
+        scan::announce(&mut machine, relation)?;
+        Ok(Execution { machine, cursor: operators::lazy(relation, Default::default()), columns: relation.columns() })
     }
 
     /// Returns the next row, or `None` at the end.

@@ -9,6 +9,7 @@ use super::spool::Spool;
 use super::{aggregate, join, limit, scan, sets, sort, source, window};
 use crate::algebra::{ColumnId, CommonTable, CommonTableId, Expr, Order, Relation};
 use crate::stack::Growing;
+use crate::types::Datum;
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result};
 
@@ -17,6 +18,8 @@ use atoll_model::{Error, Result};
 pub(super) struct Hints<'a> {
     /// The conditions by which the rows will be filtered.
     pub conditions: Vec<&'a Expr>,
+    /// The values that a join looks up in these columns. Unlike conditions, they pass through views and grouping.
+    pub keys: Vec<(ColumnId, Datum)>,
     /// The columns by which the rows will be sorted.
     pub order: Vec<(ColumnId, Order)>,
     /// The number of rows that will probably be read.
@@ -33,8 +36,8 @@ impl Hints<'_> {
 
     fn below_map(mut self, columns: &[(ColumnId, Expr)]) -> Self {
         for (column, expr) in columns.iter().rev() {
-            let keys = self.order.iter_mut().filter(|(key, _)| key == column);
-            keys.for_each(|(key, _)| *key = expr.as_column().unwrap_or(*key));
+            let keys = self.order.iter_mut().map(|(key, _)| key).chain(self.keys.iter_mut().map(|(key, _)| key));
+            keys.filter(|key| *key == column).for_each(|key| *key = expr.as_column().unwrap_or(*key));
         }
         Hints { conditions: Vec::new(), ..self }
     }
@@ -46,6 +49,9 @@ pub(super) fn open<'a, 'm>(
     mut hints: Hints<'a>,
 ) -> Growing<'m, Result<Cursor<'a>>> {
     Growing(Box::pin(async move {
+        if let Some((columns, rows)) = m.backend.compute(relation) {
+            return Ok(scan::read(columns, None, rows));
+        }
         Ok(match relation {
             Relation::Unit => Cursor::over(Vec::new(), vec![Vec::new()]),
             Relation::Scan(operator) => scan::open(m, operator, hints).await?,
@@ -58,7 +64,11 @@ pub(super) fn open<'a, 'm>(
             Relation::Map(input, columns) => open(m, input, hints.below_map(columns)).await?.then(Step::Map(columns)),
             Relation::Project(input, _) => open(m, input, hints.below_map(&[])).await?,
             Relation::Join(operator) => join::open(m, operator, hints).await?,
-            Relation::Aggregate(input, operator) => Box::pin(aggregate::open(m, input, operator)).await?,
+            Relation::Aggregate(input, operator) => {
+                let keys = if operator.sets.len() == 1 { hints.keys } else { Vec::new() };
+                let input = open(m, input, Hints { keys, ..Hints::default() }.below_map(&operator.keys)).await?;
+                Box::pin(aggregate::open(m, input, operator)).await?
+            }
             Relation::Window(input, operator) => Box::pin(window::open(m, input, operator)).await?,
             Relation::Distinct(input, columns) => {
                 open(m, input, Hints::default()).await?.then(Step::distinct(columns, m.usage()))

@@ -31,13 +31,16 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
         restrictions.extend(restriction.map(|restriction| (bound.column, restriction)));
     }
     let index_of = |column: &ColumnId| scan.columns.iter().position(|own| own == column);
+    let keys = hints.keys.into_iter().filter_map(|(column, value)| Some((index_of(&column)?, one_of(vec![value]))));
+    restrictions.extend(keys);
     let order: Option<Vec<_>> = hints.order.iter().map(|(column, order)| Some((index_of(column)?, *order))).collect();
     let (expected_rows, order) = (hints.expected_rows.filter(|_| order.is_some()), order.unwrap_or_default());
     let has_order = !order.is_empty();
     let (table, columns, identifies_rows) = (&*scan.table, scan.read.as_slice(), scan.identifies_rows);
     let rows = m.backend.scan(ScanRequest { table, columns, identifies_rows, restrictions, order, expected_rows })?;
     let is_ordered = has_order && rows.is_ordered();
-    let cursor = Cursor::new(Scanned { scan, rows, batch: Vec::new().into_iter() }).ordered(is_ordered);
+    let columns = scan.read.iter().map(|index| scan.columns[*index]).collect();
+    let cursor = read(columns, Some(scan.row_id), rows).ordered(is_ordered);
     match &scan.sample {
         Some(sample) => sampled(m, cursor, sample, scan.row_id).await,
         None => Ok(cursor),
@@ -81,21 +84,29 @@ fn one_of(mut values: Vec<Datum>) -> Restriction {
     Restriction::OneOf(values)
 }
 
-struct Scanned<'a> {
-    scan: &'a Scan,
+/// Returns a cursor that writes rows from the backend to the given columns.
+pub(super) fn read<'a>(columns: Vec<ColumnId>, row_id: Option<ColumnId>, rows: Box<dyn TableRows>) -> Cursor<'a> {
+    Cursor::new(Scanned { columns, row_id, rows, batch: Vec::new().into_iter() })
+}
+
+struct Scanned {
+    columns: Vec<ColumnId>,
+    row_id: Option<ColumnId>,
     rows: Box<dyn TableRows>,
     batch: std::vec::IntoIter<StoredRow>,
 }
 
 #[dyn_async]
-impl<'a> Operator<'a> for Scanned<'a> {
+impl<'a> Operator<'a> for Scanned {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
         if self.batch.len() == 0 {
             self.batch = self.rows.next_rows().await?.into_iter();
         }
         let Some(row) = self.batch.next() else { return Ok(false) };
-        self.scan.read.iter().zip(row.values).for_each(|(index, value)| m.set(self.scan.columns[*index], value));
-        m.set(self.scan.row_id, row.id.map_or(Datum::Null, Datum::Bytea));
+        self.columns.iter().zip(row.values).for_each(|(column, value)| m.set(*column, value));
+        if let Some(column) = self.row_id {
+            m.set(column, row.id.map_or(Datum::Null, Datum::Bytea));
+        }
         Ok(true)
     }
 }

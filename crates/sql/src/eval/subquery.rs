@@ -56,8 +56,7 @@ async fn single<'a>(m: &mut Machine<'a>, subquery: &'a Subquery) -> Result<Datum
     }
     let value = expression::evaluate(m, &subquery.value).await?;
     if rows.advance(m).await? {
-        let message = "more than one row returned by a subquery used as an expression";
-        return Err(Error::new(ErrorKind::Cardinality, message));
+        return Err(Subquery::too_many_rows());
     }
     Ok(value)
 }

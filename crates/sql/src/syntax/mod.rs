@@ -8,6 +8,7 @@ mod deparse;
 mod keyword;
 mod lexer;
 mod parser;
+mod template;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a panic fails the test")]
 mod tests;
@@ -15,6 +16,7 @@ pub mod tree;
 
 pub use deparse::{quote_identifier, quote_literal};
 pub use keyword::{Keyword, KeywordCategory};
+pub use template::{Constant, Template};
 
 use atoll_model::Result;
 use lexer::TokenKind;

@@ -4,10 +4,11 @@
 //! `numeric`. An average of integers or numerics is a `numeric` with a scale of at least [`AVERAGE_SCALE`].
 //! DataFusion's accumulators are reused, and only the argument coercion differs.
 
+use crate::read::external;
 use atoll_model::{Error, ErrorKind, SqlType};
-use datafusion::arrow::array::{ArrayRef, BooleanArray};
+use datafusion::arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{DataType, FieldRef};
+use datafusion::arrow::datatypes::{DataType, Decimal128Type, FieldRef};
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::expr::{AggregateFunctionParams, WindowFunctionParams};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
@@ -52,16 +53,38 @@ fn coercing_aggregate(inner: Arc<AggregateUDF>, is_average: bool) -> AggregateUD
 pub(crate) static SUM_FUNCTION: LazyLock<Arc<AggregateUDF>> =
     LazyLock::new(|| Arc::new(coercing_aggregate(datafusion::functions_aggregate::sum::sum_udaf(), false)));
 
-/// Adapts an int8 accumulator to int4 input.
+/// Keeps one of DataFusion's accumulators, which wrap around, from overflowing.
 #[derive(Debug)]
-struct WideningAccumulator<A>(A);
+struct CheckedAccumulator<A>(A, Magnitude);
 
-fn widen(values: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
-    values.iter().map(|v| Ok(cast(v, &DataType::Int64)?)).collect()
+/// The sum of the absolute values of all decimals so far. No group's sum can exceed it.
+#[derive(Debug, Default)]
+struct Magnitude(u128);
+
+impl Magnitude {
+    fn add(&mut self, values: &[ArrayRef]) -> Result<()> {
+        for array in values.iter().filter_map(|array| array.as_primitive_opt::<Decimal128Type>()) {
+            let add = |sum: u128, value: i128| sum.saturating_add(value.unsigned_abs());
+            self.0 = match array.null_count() {
+                0 => array.values().iter().copied().fold(self.0, add),
+                _ => array.iter().flatten().fold(self.0, add),
+            };
+        }
+        let overflow = |_| external(Error::new(ErrorKind::NumericOutOfRange, "value overflows numeric format"));
+        i128::try_from(self.0).map(drop).map_err(overflow)
+    }
 }
 
-impl Accumulator for WideningAccumulator<Box<dyn Accumulator>> {
+/// Casts `integer` to `bigint`.
+fn widen(values: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
+    let widen =
+        |v: &ArrayRef| Ok(if *v.data_type() == DataType::Int32 { cast(v, &DataType::Int64)? } else { v.clone() });
+    values.iter().map(widen).collect()
+}
+
+impl Accumulator for CheckedAccumulator<Box<dyn Accumulator>> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.1.add(values)?;
         self.0.update_batch(&widen(values)?)
     }
 
@@ -78,6 +101,7 @@ impl Accumulator for WideningAccumulator<Box<dyn Accumulator>> {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.1.add(states)?;
         self.0.merge_batch(states)
     }
 
@@ -90,7 +114,7 @@ impl Accumulator for WideningAccumulator<Box<dyn Accumulator>> {
     }
 }
 
-impl GroupsAccumulator for WideningAccumulator<Box<dyn GroupsAccumulator>> {
+impl GroupsAccumulator for CheckedAccumulator<Box<dyn GroupsAccumulator>> {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -98,6 +122,7 @@ impl GroupsAccumulator for WideningAccumulator<Box<dyn GroupsAccumulator>> {
         filter: Option<&BooleanArray>,
         total: usize,
     ) -> Result<()> {
+        self.1.add(values)?;
         self.0.update_batch(&widen(values)?, groups, filter, total)
     }
 
@@ -110,6 +135,7 @@ impl GroupsAccumulator for WideningAccumulator<Box<dyn GroupsAccumulator>> {
     }
 
     fn merge_batch(&mut self, values: &[ArrayRef], groups: &[usize], total: usize) -> Result<()> {
+        self.1.add(values)?;
         self.0.merge_batch(values, groups, total)
     }
 
@@ -123,10 +149,6 @@ impl GroupsAccumulator for WideningAccumulator<Box<dyn GroupsAccumulator>> {
 }
 
 impl CoercingAggregate {
-    fn widens(&self, args: &AccumulatorArgs) -> bool {
-        !self.is_average && args.expr_fields.first().is_some_and(|f| *f.data_type() == DataType::Int32)
-    }
-
     fn undefined_function_error(&self, ty: &DataType) -> DataFusionError {
         let type_name = SqlType::of_arrow(ty).map_or_else(|| ty.to_string(), |t| t.to_string());
         DataFusionError::External(Box::new(
@@ -204,9 +226,8 @@ impl AggregateUDFImpl for CoercingAggregate {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        let widens = self.widens(&args);
         let inner = self.inner.accumulator(args)?;
-        Ok(if widens { Box::new(WideningAccumulator(inner)) } else { inner })
+        Ok(Box::new(CheckedAccumulator(inner, Magnitude::default())))
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -218,15 +239,13 @@ impl AggregateUDFImpl for CoercingAggregate {
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        let widens = self.widens(&args);
         let inner = self.inner.create_groups_accumulator(args)?;
-        Ok(if widens { Box::new(WideningAccumulator(inner)) } else { inner })
+        Ok(Box::new(CheckedAccumulator(inner, Magnitude::default())))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        let widens = self.widens(&args);
         let inner = self.inner.create_sliding_accumulator(args)?;
-        Ok(if widens { Box::new(WideningAccumulator(inner)) } else { inner })
+        Ok(Box::new(CheckedAccumulator(inner, Magnitude::default())))
     }
 
     fn order_sensitivity(&self) -> AggregateOrderSensitivity {

@@ -26,10 +26,13 @@ pub(super) fn parse(sql: &str) -> Option<Vec<Item>> {
     items.collect()
 }
 
-/// Returns the text of the query or change within PREPARE, DECLARE or EXPLAIN, for the row executor.
+/// Returns the text of the query or change within PREPARE, DECLARE, COPY or EXPLAIN, for the row executor.
 pub(crate) fn inner_statement(sql: &str) -> Option<String> {
     match syntax::parse(sql).ok()?.pop()?.statement {
         tree::Statement::Prepare(prepare) => Some(prepare.statement.to_string()),
+        tree::Statement::Copy(ref copy) if let tree::CopyRelation::Query(query) = &copy.relation => {
+            Some(query.to_string())
+        }
         tree::Statement::DeclareCursor(cursor) => Some(cursor.query.to_string()),
         tree::Statement::Explain { statement, .. } if matches!(*statement, tree::Statement::Dml(_)) => {
             Some(statement.to_string())

@@ -7,7 +7,7 @@
 use super::average::average;
 use super::block::QueryBlock;
 use super::expr::{aggregate_by_name, unaliased};
-use crate::pg::functions::{MAX, MIN};
+use crate::pg::functions::{MAX, MIN, SUM_FUNCTION};
 use atoll_ports::query;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, Result, ScalarValue};
@@ -165,7 +165,7 @@ impl DecomposedAggregate {
             return None;
         }
         let single_value = |values: Vec<Expr>| values.into_iter().next().unwrap_or_else(|| lit(ScalarValue::Null));
-        // DataFusion's own sum preserves its input type, which is already the result type of the partial sums.
+        // Without coercion, a sum preserves its input type, which is already the result type of the partial sums.
         let (combine, finish): (Combine, Finish) = match (func.name(), aggregate_by_name(func.name())) {
             ("avg", _) => {
                 let [argument] = params.args.as_slice() else { return None };
@@ -179,7 +179,7 @@ impl DecomposedAggregate {
                 });
             }
             (_, Some(query::Aggregate::Count)) => (sum, count_or_zero),
-            (_, Some(query::Aggregate::Sum)) => (sum, single_value),
+            (_, Some(query::Aggregate::Sum)) => (|value| SUM_FUNCTION.call(vec![value]), single_value),
             (_, Some(query::Aggregate::Min)) => (|value| MIN.call(vec![value]), single_value),
             (_, Some(query::Aggregate::Max)) => (|value| MAX.call(vec![value]), single_value),
             (_, Some(query::Aggregate::Every)) => (bool_and, single_value),

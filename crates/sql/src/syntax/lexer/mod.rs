@@ -15,7 +15,7 @@ use smol_str::SmolStr;
 use std::ops::Range;
 
 /// The greatest length of an identifier or operator in bytes.
-const MAX_NAME_BYTES: usize = 63;
+pub(super) const MAX_NAME_BYTES: usize = 63;
 
 /// The index of a token's decoded text in [`Tokens`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -9,14 +9,16 @@ use atoll_ports::session::ResultColumn;
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Array, Date, Datum, NO_MODIFIER, Numeric, Settings, Time, Timestamp, TimestampTz, Type};
+use datafusion::arrow::array::{Array as _, ArrayRef, AsArray};
+use datafusion::arrow::datatypes::{Int32Type, Int64Type};
 
 /// What PostgreSQL adds to the modifiers of `character`, `character varying` and `numeric`.
 const MODIFIER_OFFSET: i32 = 4;
 /// The greatest precision of a stored `numeric`.
-const MAX_PRECISION: u8 = 38;
+pub(crate) const MAX_PRECISION: u8 = 38;
 
 /// Returns the binder's form of a type.
-pub(super) fn type_of(ty: &SqlType) -> Result<Type> {
+pub(crate) fn type_of(ty: &SqlType) -> Result<Type> {
     let id = TypeId::from_oid(ty.pg_oid()).ok_or_else(|| Error::internal(format!("type {ty} has no object ID")))?;
     let arguments = match element_type(ty) {
         SqlType::Array(_) => return Err(Error::unsupported(format!("type {ty} is not supported here"))),
@@ -27,7 +29,7 @@ pub(super) fn type_of(ty: &SqlType) -> Result<Type> {
     Type::from_arguments(id, &arguments)
 }
 
-pub(super) fn element_type(ty: &SqlType) -> &SqlType {
+pub(crate) fn element_type(ty: &SqlType) -> &SqlType {
     match ty {
         SqlType::Array(element) => element,
         other => other,
@@ -35,13 +37,13 @@ pub(super) fn element_type(ty: &SqlType) -> &SqlType {
 }
 
 /// Returns true if storage compares the values of a type as SQL does, so that an index can find them.
-pub(super) fn is_searchable(ty: &SqlType) -> bool {
+pub(crate) fn is_searchable(ty: &SqlType) -> bool {
     use SqlType::{Array, Float4, Float8, Inet, Interval, Json, Jsonb};
     !matches!(ty, Float4 | Float8 | Interval | Json | Jsonb | Inet | Array(_))
 }
 
 /// Returns the stored type with the same object ID, with the modifier if that has a stored form too.
-fn stored_type(ty: &Type) -> Option<SqlType> {
+pub(crate) fn stored_type(ty: &Type) -> Option<SqlType> {
     if let Some(id) = ty.id.element() {
         return Some(SqlType::Array(Box::new(stored_type(&Type { id, ..ty.clone() })?)));
     }
@@ -68,12 +70,12 @@ fn text_carrier(ty: &Type) -> SqlType {
 }
 
 /// Returns the type in which a client sends a parameter.
-pub(super) fn parameter_type(ty: &Type) -> SqlType {
+pub(crate) fn parameter_type(ty: &Type) -> SqlType {
     let ty = Type::with_modifier(ty.id, NO_MODIFIER);
     stored_type(&ty).unwrap_or_else(|| if ty.id == TypeId::OID { SqlType::Int8 } else { text_carrier(&ty) })
 }
 
-pub(super) fn result_column(column: &OutputColumn) -> ResultColumn {
+pub(crate) fn result_column(column: &OutputColumn) -> ResultColumn {
     let (name, ty) = (column.name.as_str(), &column.ty);
     match (stored_type(ty), ty.id.element().unwrap_or(ty.id)) {
         (Some(stored), _) => ResultColumn::new(name, stored),
@@ -89,7 +91,7 @@ pub(super) fn result_column(column: &OutputColumn) -> ResultColumn {
 }
 
 /// Converts a parameter that was sent with the type `from`.
-pub(super) fn parameter(value: Value, from: &SqlType, to: &Type, settings: &Settings) -> Result<Datum> {
+pub(crate) fn parameter(value: Value, from: &SqlType, to: &Type, settings: &Settings) -> Result<Datum> {
     let value = datum(value, from, false)?;
     if value.is_null() || from.pg_oid() == to.id.oid() {
         return Ok(value);
@@ -98,8 +100,30 @@ pub(super) fn parameter(value: Value, from: &SqlType, to: &Type, settings: &Sett
 }
 
 /// Converts a value of a stored row.
-pub(super) fn from_stored(value: Value, ty: &SqlType) -> Result<Datum> {
+pub(crate) fn from_stored(value: Value, ty: &SqlType) -> Result<Datum> {
     datum(value, ty, true)
+}
+
+/// Converts the values of a scanned column.
+pub(crate) fn from_array(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Datum>> {
+    let array = crate::rows::cast_to_sql_type(array, ty)?;
+    Ok(match ty {
+        SqlType::Int4 => array.as_primitive::<Int32Type>().iter().map(Datum::from).collect(),
+        SqlType::Int8 => array.as_primitive::<Int64Type>().iter().map(Datum::from).collect(),
+        SqlType::Text | SqlType::Varchar(_) => array.as_string::<i32>().iter().map(Datum::from).collect(),
+        _ => return (0..array.len()).map(|row| from_stored(crate::rows::read(&array, row, ty)?, ty)).collect(),
+    })
+}
+
+/// Returns the scale that a number has without its trailing zeros.
+pub(crate) fn minimal_scale(unscaled: i128, scale: i8) -> i8 {
+    // A division of 128 bits is slow, so only the last 18 digits are examined.
+    let mut digits = i64::try_from(unscaled).unwrap_or_else(|_| (unscaled % 10_i128.pow(18)) as i64);
+    let mut minimal = scale;
+    while minimal > 0 && scale - minimal < 18 && digits % 10 == 0 {
+        (digits, minimal) = (digits / 10, minimal - 1);
+    }
+    minimal
 }
 
 fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
@@ -114,8 +138,9 @@ fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
         (Value::Bytea(value), _) => value.into(),
         (Value::Numeric(mut unscaled, mut scale), _) => {
             // A column without a declared scale does not store the scale of each value.
-            while is_stored && *ty == SqlType::Numeric(None) && scale > 0 && unscaled % 10 == 0 {
-                (unscaled, scale) = (unscaled / 10, scale - 1);
+            if is_stored && *ty == SqlType::Numeric(None) {
+                let minimal = minimal_scale(unscaled, scale);
+                (unscaled, scale) = (unscaled / 10_i128.pow(scale.abs_diff(minimal).into()), minimal);
             }
             match u16::try_from(scale) {
                 Ok(scale) => Numeric::from_scaled(unscaled, scale).into(),
@@ -179,7 +204,7 @@ fn plain_value(value: &Datum, ty: &SqlType) -> Option<Value> {
 ///
 /// # Errors
 /// The errors of the column's type for a value that it cannot hold, such as NaN.
-pub(super) fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
+pub(crate) fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
     if let Datum::Array(array) = value {
         if !matches!(array.dimensions(), [] | [atoll_sql::types::Dimension { lower: 1, .. }]) {
             return Err(Error::unsupported("a column can only hold arrays with one dimension that starts at 1"));
@@ -203,7 +228,7 @@ pub(super) fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
 }
 
 /// Returns the value of a column of type `ty` that equals `value`, or `None` if the column cannot hold one.
-pub(super) fn equal_stored(value: &Datum, ty: &SqlType) -> Option<Value> {
+pub(crate) fn equal_stored(value: &Datum, ty: &SqlType) -> Option<Value> {
     match (value.get::<i64>().ok().filter(|_| !matches!(ty, SqlType::Numeric(_))), ty) {
         (Some(integer), SqlType::Int2) => integer.try_into().ok().map(Value::Int2),
         (Some(integer), SqlType::Int4) => integer.try_into().ok().map(Value::Int4),
@@ -216,7 +241,7 @@ pub(super) fn equal_stored(value: &Datum, ty: &SqlType) -> Option<Value> {
 }
 
 /// Converts a value for a result column of type `ty`.
-pub(super) fn to_result(value: &Datum, ty: &SqlType, settings: &Settings) -> Result<Value> {
+pub(crate) fn to_result(value: &Datum, ty: &SqlType, settings: &Settings) -> Result<Value> {
     let as_text =
         |value: &Datum| if value.is_null() { Ok(Value::Null) } else { value.try_to_text(settings).map(Value::Text) };
     match (value, ty) {

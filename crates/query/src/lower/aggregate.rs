@@ -1,0 +1,185 @@
+//! Lowers grouping, DISTINCT, and the aggregates `count`, `sum`, `avg`, `min`, `max`, `bool_and` and `bool_or`.
+//!
+//! Invariant: each of these aggregates ignores NULL and the order of its rows. Without rows, `count` returns 0 and the
+//! others return NULL.
+
+use super::codec::{Digits, DisplayScale, Form};
+use super::context::Context;
+use super::expr::Scope;
+use super::node::{self, Node, built};
+use super::value::{Value, case};
+use super::{decimal, relation, window};
+use crate::pg::functions::{MAX, MIN, SUM_FUNCTION};
+use atoll_model::SqlType;
+use atoll_sql::algebra::{self, AggregateCall, ColumnId, ExprKind, FunctionCall, Relation};
+use atoll_sql::catalog::{self, TypeId};
+use atoll_sql::types::Datum;
+use datafusion::functions_aggregate::bool_and_or::{bool_and, bool_or};
+use datafusion::functions_aggregate::count::{count, count_distinct};
+use datafusion::functions_aggregate::first_last::first_value;
+use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan, lit};
+
+/// Maximum number of grouping sets, each of which reads the input again.
+const MAX_GROUPING_SETS: usize = 8;
+
+/// Adds an aggregate call to an operator, and returns the column with its result.
+pub(super) type Collect<'c> = dyn FnMut(&mut Context<'_>, Expr) -> Expr + 'c;
+
+pub(super) fn lower(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra::Aggregate) -> Option<Node> {
+    let sets = aggregate.sets.len();
+    let is_volatile = aggregate.keys.iter().any(|(_, key)| key.is_volatile())
+        || aggregate
+            .calls
+            .iter()
+            .flat_map(|(_, call)| call.call.arguments.iter().chain(&call.filter))
+            .any(algebra::Expr::is_volatile);
+    (sets == 1 || (sets <= MAX_GROUPING_SETS && !is_volatile && relation::is_repeatable(cx, input))).then_some(())?;
+    let mut nodes = Vec::new();
+    for set in &aggregate.sets {
+        let (mut node, mut keys, mut constants) = (relation::closed(cx, input)?, Vec::new(), Vec::new());
+        for (index, (column, key)) in aggregate.keys.iter().enumerate() {
+            if set.contains(&index) {
+                keys.push((*column, relation::value(cx, &mut node, key)?));
+            } else {
+                constants.push((*column, Value::constant(&Datum::Null, &key.ty)?));
+            }
+        }
+        for (column, keys) in &aggregate.groupings {
+            let mask = algebra::Aggregate::grouping(set, keys);
+            constants.push((*column, Value::constant(&mask.into(), &TypeId::INT4.into())?));
+        }
+        let mut node = group(cx, node, keys, &aggregate.calls, Vec::new())?;
+        node.define(cx, constants)?;
+        nodes.push(node);
+    }
+    let mut columns: Vec<ColumnId> = nodes.first()?.columns.keys().copied().collect();
+    columns.sort_unstable();
+    if sets == 1 { nodes.pop() } else { relation::union(cx, nodes, &columns) }
+}
+
+/// Groups a node. The result has the keys, the calls, and the `carried` values of one row of each group.
+pub(super) fn group(
+    cx: &mut Context<'_>,
+    mut node: Node,
+    keys: Vec<(ColumnId, Value)>,
+    calls: &[(ColumnId, AggregateCall)],
+    carried: Vec<(ColumnId, Value)>,
+) -> Option<Node> {
+    let (mut groups, mut outputs, mut results) = (Vec::new(), Vec::new(), Vec::new());
+    let ids: Vec<ColumnId> = keys.iter().map(|(id, _)| *id).collect();
+    node.define(cx, keys)?;
+    let values: Vec<Value> = ids.iter().map(|id| node.columns[id].clone()).collect();
+    node.keys(cx, &values)?.into_iter().for_each(|key| _ = node::position_or_push(&mut groups, key));
+    for (id, value) in ids.into_iter().zip(values).chain(carried) {
+        let of_group =
+            |expr| if groups.contains(&expr) { expr } else { node::name(cx, first_value(expr, vec![]), &mut outputs) };
+        results.push((id, value.map(of_group)));
+    }
+    for (id, AggregateCall { call, distinct, filter, .. }) in calls {
+        let collect: &mut Collect<'_> = &mut |cx, call| node::name(cx, call, &mut outputs);
+        results.push((*id, lower_call(cx, &mut node, call, *distinct, filter.as_ref(), collect)?));
+    }
+    if groups.is_empty() && outputs.is_empty() {
+        node::name(cx, count(lit(1_i64)), &mut outputs);
+    }
+    let mut node = Node::new(LogicalPlan::Aggregate(built(Aggregate::try_new(node.plan, groups, outputs))?), []);
+    node.define(cx, results).map(|()| node)
+}
+
+/// Keeps the first row for each combination of values in `keys`.
+pub(super) fn distinct(cx: &mut Context<'_>, mut node: Node, keys: &[ColumnId]) -> Option<Node> {
+    let values = keys.iter().map(|id| node.columns.get(id).cloned()).collect::<Option<Vec<_>>>()?;
+    let is_key = |expr: &Expr| values.iter().any(|value| value.key(&cx.functions) == *expr);
+    if keys.is_empty() || !node.order.iter().all(|key| is_key(&key.expr)) {
+        let partition = node.keys(cx, &values)?;
+        return window::first_rows(cx, node, partition);
+    }
+    let mut others: Vec<_> = node.columns.clone().into_iter().filter(|(id, _)| !keys.contains(id)).collect();
+    others.sort_by_key(|(id, _)| *id);
+    let order = node.order.clone();
+    Some(Node { order, ..group(cx, node, keys.iter().copied().zip(values).collect(), &[], others)? })
+}
+
+/// Returns the result of an aggregate as an expression over the calls that it passes to `collect`.
+pub(super) fn lower_call(
+    cx: &mut Context<'_>,
+    node: &mut Node,
+    call: &FunctionCall,
+    distinct: bool,
+    filter: Option<&algebra::Expr>,
+    collect: &mut Collect<'_>,
+) -> Option<Value> {
+    let mut argument = call.arguments.first().cloned().unwrap_or_else(|| algebra::Expr::constant(1_i64, TypeId::INT8));
+    if let Some(filter) = filter {
+        let (ty, null) = (argument.ty.clone(), algebra::Expr::constant(Datum::Null, argument.ty.clone()));
+        argument =
+            algebra::Expr::new(ExprKind::Case(vec![(filter.clone(), argument)], null.into()), ty, filter.position);
+    }
+    let mut value = relation::value(cx, node, &argument)?;
+    if argument.is_volatile() || value.scale.is_some() {
+        // Several calls may read the value.
+        value = node.compute(cx, |column| value.map(column))?;
+    }
+    match (call.function.name, distinct) {
+        ("count", true) => Some(Value::bigint(collect(cx, count_distinct(value.key(&cx.functions))))),
+        ("count", false) => Some(Value::bigint(collect(cx, count(value.expr)))),
+        (name @ ("min" | "max"), _) if value.form().is_ordered() && value.scale.is_none() => {
+            Some(value.map(|expr| collect(cx, if name == "min" { &MIN } else { &MAX }.call(vec![expr]))))
+        }
+        ("bool_and" | "every", _) => Some(Value::boolean(collect(cx, bool_and(value.expr)))),
+        ("bool_or", _) => Some(Value::boolean(collect(cx, bool_or(value.expr)))),
+        // PostgreSQL rounds a sum of `real` values after each addition.
+        ("sum", false) if value.codec.ty != TypeId::FLOAT4 => sum(cx, &value, collect),
+        ("avg", false) => {
+            let (sum, count) = (sum(cx, &value, collect)?, Value::bigint(collect(cx, count(value.expr))));
+            quotient(cx, sum, &count)
+        }
+        _ => None,
+    }
+}
+
+fn sum(cx: &mut Context<'_>, value: &Value, collect: &mut Collect<'_>) -> Option<Value> {
+    let mut total = |form: &Form| collect(cx, SUM_FUNCTION.call(vec![value.cast(form)]));
+    match *value.form() {
+        Form::Stored(SqlType::Int2 | SqlType::Int4) => Some(Value::bigint(total(&Form::Stored(SqlType::Int4)))),
+        Form::Stored(SqlType::Int8) => sum(cx, &decimal::from_integer(value), collect),
+        Form::Stored(SqlType::Float4 | SqlType::Float8) => {
+            let form = Form::Stored(SqlType::Float8);
+            Some(Value::new(total(&form), TypeId::FLOAT8, form))
+        }
+        Form::Decimal(Digits { precision, scale }, display) => {
+            let (sum, from_minimal) = (total(value.form()), display.depends_on_minimal());
+            // DataFusion gives a sum ten more digits.
+            let digits = Digits { precision: (precision + 10).min(crate::datums::MAX_PRECISION), scale };
+            Some(if display == DisplayScale::Fixed {
+                decimal::number(sum, digits, display)
+            } else if from_minimal && cx.inputs.reads_remote_site {
+                // Sites cannot compute this scale, and would have to send all rows for the sake of trailing zeros.
+                decimal::number(sum, digits, DisplayScale::Minimal)
+            } else {
+                let scale = case(&[value.expr.clone().is_not_null()], [decimal::display_scale(value)?]);
+                decimal::with_scale(sum, digits, collect(cx, MAX.call(vec![scale])), from_minimal)
+            })
+        }
+        _ => None,
+    }
+}
+
+fn quotient(cx: &Context<'_>, sum: Value, count: &Value) -> Option<Value> {
+    let (name, count, sum) = match sum.codec.ty {
+        TypeId::FLOAT8 => ("float8div", Value { expr: count.cast(sum.form()), ..sum.clone() }, sum),
+        TypeId::INT8 => ("numeric_div", decimal::from_integer(count), decimal::from_integer(&sum)),
+        _ => ("numeric_div", decimal::from_integer(count), sum),
+    };
+    let (ty, ids) = (sum.codec.ty, [ColumnId(0), ColumnId(1)]);
+    let call = built_in(name, ids.map(|id| algebra::Expr::column(id, ty)).into())?;
+    let columns = ids.into_iter().zip([sum, count]).collect();
+    Scope::new(&columns, &cx.functions).value(&algebra::Expr::new(ExprKind::Call(call), ty, Default::default()))
+}
+
+/// Returns a call of a function that its name and its number of arguments identify.
+pub(super) fn built_in(name: &str, arguments: Vec<algebra::Expr>) -> Option<FunctionCall> {
+    let function =
+        catalog::functions_named(name).iter().find(|function| function.arguments.len() == arguments.len())?;
+    Some(FunctionCall::new(function, arguments))
+}

@@ -1,0 +1,186 @@
+//! The forms in which Arrow arrays hold SQL values.
+//!
+//! Invariant: decoding returns the values that were encoded. Encoding fails if the form cannot hold a value.
+
+use crate::{datums, rows};
+use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, text};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::{Datum, Numeric, Settings, Type};
+use datafusion::arrow::array::{ArrayRef, AsArray, BinaryBuilder, Decimal128Array};
+use datafusion::arrow::datatypes::{DataType, Decimal128Type, Int32Type};
+use std::sync::Arc;
+
+/// An SQL type and the form of its values.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Codec {
+    pub(super) ty: TypeId,
+    pub(super) form: Form,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub(super) enum Form {
+    /// The form in which a scan returns a column of this type.
+    Stored(SqlType),
+    /// A finite `numeric` as a `Decimal128`.
+    Decimal(Digits, DisplayScale),
+    /// PostgreSQL's binary format, which holds every value.
+    Encoded,
+}
+
+/// The size of a `Decimal128`.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) struct Digits {
+    pub precision: u8,
+    pub scale: i8,
+}
+
+/// How many fractional digits the values of a `Decimal128` have in SQL, where `1.0` and `1.00` print differently.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum DisplayScale {
+    /// As many as the array has.
+    Fixed,
+    /// As few as possible. A column without a declared scale does not store trailing zeros.
+    Minimal,
+    /// The number in a second array.
+    Computed {
+        /// True if that number depends on a [`DisplayScale::Minimal`].
+        from_minimal: bool,
+    },
+}
+
+impl Form {
+    /// Returns the form of a table's column.
+    pub fn of_column(ty: &SqlType) -> Form {
+        match *ty {
+            SqlType::Numeric(Some((precision, scale @ 0..))) => {
+                Form::Decimal(Digits { precision, scale }, DisplayScale::Fixed)
+            }
+            SqlType::Numeric(None) => Form::Decimal(Digits::widest(UNCONSTRAINED_SCALE), DisplayScale::Minimal),
+            SqlType::Varchar(_) => Form::Stored(SqlType::Text),
+            _ => Form::Stored(ty.without_second_digits()),
+        }
+    }
+
+    /// Returns true if Arrow compares the values as SQL does.
+    pub fn is_ordered(&self) -> bool {
+        use SqlType::{Array, Inet, Interval, Json, Jsonb, Numeric};
+        !matches!(self, Form::Encoded | Form::Stored(Array(_) | Inet | Interval | Json | Jsonb | Numeric(_)))
+    }
+
+    pub fn arrow(&self) -> DataType {
+        match self {
+            Form::Stored(ty) => ty.arrow(),
+            Form::Decimal(digits, _) => DataType::Decimal128(digits.precision, digits.scale),
+            Form::Encoded => DataType::Binary,
+        }
+    }
+}
+
+impl Codec {
+    /// Returns the codec for computed values of a type.
+    pub(super) fn of(ty: &Type) -> Option<Codec> {
+        let form = match datums::stored_type(ty) {
+            None if matches!(ty.id, TypeId::NAME | TypeId::UNKNOWN) => Form::Stored(SqlType::Text),
+            None | Some(SqlType::Numeric(None)) => Form::Encoded,
+            Some(stored) => Form::of_column(&stored),
+        };
+        if form.is_ordered() { Some(Codec { ty: ty.id, form }) } else { Codec::encoded(ty.id) }
+    }
+
+    /// Returns the codec that holds every value of a type.
+    pub(super) fn encoded(ty: TypeId) -> Option<Codec> {
+        // The binary format has neither the field names of a row value nor the name that an object ID displays.
+        let element = ty.element().unwrap_or(ty);
+        (element != TypeId::RECORD && !element.info().name.starts_with("reg"))
+            .then_some(Codec { ty, form: Form::Encoded })
+    }
+
+    /// Returns true if the arrays are those of a result column of type `ty`.
+    pub(crate) fn is_result_form(&self, ty: &SqlType) -> bool {
+        *datums::element_type(ty) != SqlType::Numeric(None) && self.form == Form::of_column(ty)
+    }
+
+    /// Reads the values of one column from the next array, and their scales from the one after it.
+    pub(crate) fn decode(
+        &self,
+        arrays: &mut dyn Iterator<Item = &ArrayRef>,
+        settings: &Settings,
+    ) -> Result<Vec<Datum>> {
+        let mismatch = || Error::internal(format!("an array does not have the form {:?}", self.form));
+        let array = arrays.next().ok_or_else(mismatch)?;
+        match &self.form {
+            Form::Stored(ty) => datums::from_array(array, ty),
+            Form::Encoded => {
+                let decode = |bytes| Datum::decode(bytes, &self.ty.into(), settings);
+                let values = array.as_binary_opt::<i32>().ok_or_else(mismatch)?;
+                values.iter().map(|bytes| bytes.map_or(Ok(Datum::Null), decode)).collect()
+            }
+            Form::Decimal(Digits { scale, .. }, display) => {
+                let values = array.as_primitive_opt::<Decimal128Type>().filter(|values| values.scale() == *scale);
+                let scales = matches!(display, DisplayScale::Computed { .. })
+                    .then(|| arrays.next().and_then(|array| array.as_primitive_opt::<Int32Type>()).ok_or_else(mismatch))
+                    .transpose()?;
+                let number = |row, value: i128| {
+                    let shown = match (display, scales) {
+                        (_, Some(scales)) => scales.value(row) as i8,
+                        (DisplayScale::Minimal, _) => datums::minimal_scale(value, *scale),
+                        _ => *scale,
+                    };
+                    Numeric::from_scaled(value / 10_i128.pow(scale.abs_diff(shown).into()), shown as u16)
+                };
+                let values = values.ok_or_else(mismatch)?.iter().enumerate();
+                Ok(values.map(|(row, value)| value.map(|value| number(row, value)).into()).collect())
+            }
+        }
+    }
+
+    /// Builds an array. For a decimal, it has the numbers without their display scales.
+    pub(super) fn encode(&self, values: &[Datum]) -> Result<ArrayRef> {
+        match &self.form {
+            Form::Stored(ty) => {
+                let stored = values.iter().map(|value| match value {
+                    // Arrow orders a NaN by its sign.
+                    Datum::Float4(value) if value.is_nan() => datums::to_stored(&f32::NAN.into(), ty),
+                    Datum::Float8(value) if value.is_nan() => datums::to_stored(&f64::NAN.into(), ty),
+                    value => datums::to_stored(value, ty),
+                });
+                rows::build(ty, values.len(), stored.collect::<Result<Vec<_>>>()?.iter())
+            }
+            Form::Decimal(digits, _) => {
+                let scaled = values.iter().map(|value| {
+                    let overflow = || Error::new(ErrorKind::NumericOutOfRange, "value overflows numeric format");
+                    value
+                        .get::<Option<&Numeric>>()?
+                        .map(|value| unscaled(value, *digits).ok_or_else(overflow))
+                        .transpose()
+                });
+                Ok(Arc::new(scaled.collect::<Result<Decimal128Array>>()?.with_data_type(self.form.arrow())))
+            }
+            Form::Encoded => binary_array(values, |value, bytes| {
+                value.encode(bytes);
+                Ok(())
+            }),
+        }
+    }
+}
+
+/// Returns the digits of a number, if they fit without rounding.
+fn unscaled(value: &Numeric, digits: Digits) -> Option<i128> {
+    let scale = digits.scale as u16;
+    let unscaled = value.to_scaled(scale).filter(|unscaled| text::fits_precision(*unscaled, digits.precision))?;
+    (value.scale() <= scale || Numeric::from_scaled(unscaled, scale).compare(value).is_eq()).then_some(unscaled)
+}
+
+/// Builds an array of the bytes that `write` appends for each value. NULL stays NULL.
+pub(super) fn binary_array(values: &[Datum], write: fn(&Datum, &mut Vec<u8>) -> Result<()>) -> Result<ArrayRef> {
+    let (mut array, mut bytes) = (BinaryBuilder::new(), Vec::new());
+    for value in values {
+        bytes.clear();
+        write(value, &mut bytes)?;
+        if i32::try_from(array.values_slice().len() + bytes.len()).is_err() {
+            return Err(Error::new(ErrorKind::ProgramLimit, "the values of one batch exceed the limit of 2 GiB"));
+        }
+        array.append_option((!value.is_null()).then_some(&bytes));
+    }
+    Ok(Arc::new(array.finish()))
+}

@@ -1,0 +1,123 @@
+//! A DataFusion function that evaluates an expression of the algebra row by row.
+//!
+//! Invariant: the optimizer knows only whether the function is volatile. It cannot reorder or rewrite what is inside.
+
+use super::codec::{self, Codec};
+use super::context::SharedEnvironment;
+use super::value::Value;
+use crate::read::external;
+use atoll_sql::algebra::{self, ExprKind};
+use atoll_sql::eval;
+use atoll_sql::types::Datum;
+use datafusion::arrow::array::ArrayRef;
+use datafusion::arrow::datatypes::DataType;
+use datafusion::common::Result;
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, TypeSignature, Volatility,
+};
+use std::cell::Cell;
+use std::fmt;
+use std::hash::{Hash, Hasher};
+
+/// What a function returns for each value of its expression.
+pub(super) enum Output {
+    Value(Codec),
+    /// The comparison key.
+    Key,
+}
+
+/// Creates the functions of one query.
+pub(super) struct Functions {
+    pub environment: SharedEnvironment,
+    count: Cell<usize>,
+}
+
+impl Functions {
+    pub fn new(environment: SharedEnvironment) -> Self {
+        Functions { environment, count: Cell::new(0) }
+    }
+
+    /// Returns a call that evaluates `expr`, whose column `n` is `inputs[n]`.
+    pub fn call(&self, expr: algebra::Expr, inputs: &[&Value], output: Output) -> Expr {
+        let volatility = if expr.is_volatile() { Volatility::Volatile } else { Volatility::Immutable };
+        let name = match (&output, &expr.kind) {
+            (Output::Key, _) => "comparison_key",
+            (_, ExprKind::Call(call)) => call.function.name,
+            _ => "expression",
+        };
+        self.count.update(|count| count + 1);
+        let function = RowFunction {
+            // The optimizer takes functions with the same name for the same function.
+            name: format!("{name}#{}", self.count.get()),
+            signature: Signature::one_of(vec![TypeSignature::Nullary, TypeSignature::VariadicAny], volatility),
+            expr,
+            inputs: inputs.iter().map(|input| input.codec.clone()).collect(),
+            output,
+            environment: self.environment.clone(),
+        };
+        ScalarUDF::from(function).call(inputs.iter().flat_map(|input| input.exprs()).cloned().collect())
+    }
+}
+
+struct RowFunction {
+    name: String,
+    signature: Signature,
+    expr: algebra::Expr,
+    inputs: Vec<Codec>,
+    output: Output,
+    environment: SharedEnvironment,
+}
+
+impl RowFunction {
+    fn evaluate(&self, arrays: &[ArrayRef], rows: usize) -> atoll_model::Result<ArrayRef> {
+        let mut arrays = arrays.iter();
+        let columns = self.inputs.iter().map(|codec| codec.decode(&mut arrays, self.environment.settings()));
+        let values = eval::evaluate_rows(&self.expr, columns.collect::<Result<_, _>>()?, rows, &*self.environment)?;
+        match &self.output {
+            Output::Value(codec) => codec.encode(&values),
+            Output::Key => codec::binary_array(&values, Datum::append_key),
+        }
+    }
+}
+
+impl ScalarUDFImpl for RowFunction {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(match &self.output {
+            Output::Value(codec) => codec.form.arrow(),
+            Output::Key => DataType::Binary,
+        })
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let arrays = args.args.iter().map(|value| value.to_array(args.number_rows)).collect::<Result<Vec<_>>>()?;
+        self.evaluate(&arrays, args.number_rows).map(ColumnarValue::Array).map_err(external)
+    }
+}
+
+impl PartialEq for RowFunction {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+impl Eq for RowFunction {}
+
+impl Hash for RowFunction {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.name.hash(state);
+    }
+}
+
+impl fmt::Debug for RowFunction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}

@@ -1,0 +1,98 @@
+//! Lowering: translates the algebra of a query into DataFusion plans, for the batch executor.
+//!
+//! A query is lowered for each execution, so its parameters and `now()` are constants that can prune fragments. Each
+//! largest subtree that has a translation becomes a [`Part`]. The row evaluator runs the operators above the parts.
+//! Throughout this module, `None` means that something has no translation.
+//!
+//! Invariant: a part returns the rows that the row evaluator would return, or fails. It uses an operation of
+//! DataFusion only where that has PostgreSQL's meaning, and calls the evaluator for every other expression.
+
+mod aggregate;
+mod codec;
+mod comparison;
+mod context;
+mod decimal;
+mod expr;
+mod function;
+mod node;
+mod relation;
+mod source;
+mod subquery;
+mod value;
+mod window;
+
+use codec::Codec;
+pub(crate) use context::Inputs;
+
+use atoll_sql::algebra::{self, ColumnId, Reach, Relation};
+use context::Context;
+use datafusion::logical_expr::LogicalPlan;
+
+/// A subtree of a query as a plan that has not been optimized yet.
+pub(crate) struct Part<'a> {
+    pub(crate) relation: &'a Relation,
+    pub(crate) plan: LogicalPlan,
+    pub(crate) columns: Vec<PartColumn>,
+    /// True if the query reads no table outside this part.
+    pub(crate) has_all_scans: bool,
+}
+
+/// A column of the algebra in the result of a [`Part`].
+pub(crate) struct PartColumn {
+    pub(crate) id: ColumnId,
+    pub(crate) codec: Codec,
+    /// The positions of the arrays that the codec reads.
+    pub(crate) arrays: Vec<usize>,
+}
+
+/// Lowers as much of a query as possible. A subtree that runs once for each row of another is not lowered.
+pub(crate) fn parts<'a>(plan: &'a algebra::Plan, inputs: Inputs<'_>) -> Vec<Part<'a>> {
+    let mut cx = Context::new(plan, inputs);
+    let (mut found, mut pending) = (Vec::new(), vec![&plan.root]);
+    let all_scans = algebra::scans(&plan.root).len();
+    let mut common_tables = Vec::new();
+    while let Some(relation) = pending.pop().filter(|_| cx.has_budget()) {
+        let is_worthwhile = !source::is_streaming(relation) && !matches!(relation, Relation::Scan(_));
+        if let Some(part) = is_worthwhile.then(|| part(&mut cx, relation)).flatten() {
+            found.push(Part { has_all_scans: algebra::scans(relation).len() == all_scans, ..part });
+            continue;
+        }
+        relation.for_each_subquery(&mut |query| pending.extend((!query.correlated).then_some(&*query.relation)));
+        match relation {
+            Relation::Filter(..) if uses_index(relation) => {}
+            Relation::Join(join) if join.lateral || join.lookup => pending.push(&join.left),
+            Relation::Recursion(recursion) => pending.push(&recursion.initial),
+            Relation::With(input, tables) => {
+                common_tables.extend(tables);
+                pending.push(input);
+            }
+            Relation::CommonTableScan { id, correlated: false, .. } => {
+                pending.extend(common_tables.extract_if(.., |table| table.id == *id).map(|table| &table.relation));
+            }
+            _ => relation.for_each_input(&mut |input| pending.push(input)),
+        }
+    }
+    found
+}
+
+/// Returns true if the row evaluator finds the rows of a filtered scan through an index.
+fn uses_index(relation: &Relation) -> bool {
+    algebra::filtered_scan(relation).is_some_and(|(scan, conditions)| {
+        Reach::of(&scan.table, &algebra::bounds(scan, &conditions, &mut |_| true)) < Reach::Range
+    })
+}
+
+fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation) -> Option<Part<'a>> {
+    cx.begin_part();
+    let node = relation::closed(cx, relation)?.sorted();
+    let (mut exprs, mut columns) = (Vec::new(), Vec::new());
+    for id in relation.columns() {
+        // A scan omits the columns that nothing reads.
+        let Some(value) = node.columns.get(&id) else { continue };
+        let arrays = value.exprs().map(|expr| node::position_or_push(&mut exprs, expr.clone())).collect();
+        columns.push(PartColumn { id, codec: value.codec.clone(), arrays });
+    }
+    let plan = node::project(node.plan, exprs)?;
+    crate::read::check_complexity(&plan).ok()?;
+    Some(Part { relation, plan, columns, has_all_scans: false })
+}

@@ -1,0 +1,207 @@
+//! Lowers the relational operators.
+//!
+//! Invariant: a correlated condition moves up only through operators that treat each row by itself.
+
+use super::context::Context;
+use super::node::{self, Node, built};
+use super::value::{self, Value};
+use super::{aggregate, source, subquery, window};
+use atoll_sql::algebra::{self, ColumnId, CommonTableId, JoinKind, Relation, SetOperation, SetOperator, SortKey};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::Datum;
+use datafusion::common::JoinType;
+use datafusion::logical_expr::{Limit, LogicalPlan, SortExpr, Union, lit};
+use std::sync::Arc;
+
+pub(super) fn lower(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
+    cx.nested(|cx| {
+        let node = if source::is_streaming(relation) { None } else { operator(cx, relation) };
+        node.or_else(|| source::evaluated(cx, relation))
+    })
+}
+
+/// Lowers a relation that reads no column of an enclosing query.
+pub(super) fn closed(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
+    lower(cx, relation).filter(|node| node.correlation.is_empty())
+}
+
+fn operator(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
+    match relation {
+        Relation::Scan(scan) => source::scan(cx, scan),
+        Relation::Project(input, _) | Relation::With(input, _) => lower(cx, input),
+        Relation::Filter(input, condition) => lower(cx, input).and_then(|node| filter(cx, node, &cx.fold(condition))),
+        Relation::Map(input, columns) => {
+            let mut node = lower(cx, input)?;
+            map(cx, &mut node, columns).map(|()| node)
+        }
+        Relation::Join(operator) => join(cx, operator),
+        Relation::Aggregate(input, operator) => aggregate::lower(cx, input, operator),
+        Relation::Window(input, operator) => closed(cx, input).and_then(|node| window::lower(cx, node, operator)),
+        Relation::Distinct(input, keys) => closed(cx, input).and_then(|node| aggregate::distinct(cx, node, keys)),
+        Relation::Sort(input, keys) => {
+            let mut node = lower(cx, input)?;
+            // Rows with equal keys keep the order of the input.
+            node.order = [sort_keys(cx, &mut node, keys)?, node.order].concat();
+            Some(node)
+        }
+        Relation::Limit(input, operator) => closed(cx, input).and_then(|node| limit(cx, node, operator)),
+        Relation::SetOperation(operation) => set_operation(cx, operation),
+        Relation::CommonTableScan { id, columns, .. } => common_table(cx, *id, columns),
+        Relation::Unit | Relation::Values { .. } | Relation::Functions { .. } | Relation::Recursion(_) => None,
+        Relation::Lock(..) | Relation::Modify(..) => None,
+    }
+}
+
+/// Lowers an expression over a node, which is joined with the expression's subqueries.
+pub(super) fn value(cx: &mut Context<'_>, node: &mut Node, expr: &algebra::Expr) -> Option<Value> {
+    let mut expr = cx.fold(expr);
+    subquery::replace_all(cx, node, &mut expr, false)?;
+    node.scope(cx).value(&expr)
+}
+
+pub(super) fn map(cx: &mut Context<'_>, node: &mut Node, columns: &[(ColumnId, algebra::Expr)]) -> Option<()> {
+    let mut pending: Vec<(ColumnId, Value)> = Vec::new();
+    for (column, expr) in columns {
+        if expr.reads(|read| pending.iter().any(|(own, _)| *own == read)) {
+            node.define(cx, std::mem::take(&mut pending))?;
+        }
+        pending.push((*column, value(cx, node, expr)?));
+    }
+    node.define(cx, pending)
+}
+
+pub(super) fn sort_keys(cx: &mut Context<'_>, node: &mut Node, keys: &[SortKey]) -> Option<Vec<SortExpr>> {
+    let values = keys.iter().map(|key| value(cx, node, &key.expr)).collect::<Option<Vec<_>>>()?;
+    let mut columns = node.keys(cx, &values)?;
+    for (column, value) in columns.iter_mut().zip(values) {
+        // Only a bare column can be sorted by an index or a site. That is worth ordering a stored -0 before 0.
+        if value.form().is_ordered() && value.expr.try_as_col().is_some_and(|own| own.relation.is_some()) {
+            *column = value.expr;
+        }
+    }
+    let columns = columns.into_iter().zip(keys);
+    Some(columns.map(|(column, key)| column.sort(!key.order.descending, key.order.nulls_first)).collect())
+}
+
+fn filter(cx: &mut Context<'_>, mut node: Node, condition: &algebra::Expr) -> Option<Node> {
+    let (nested, plain): (Vec<_>, Vec<_>) = condition.conjuncts().into_iter().cloned().partition(subquery::occurs_in);
+    restrict(cx, &mut node, plain)?;
+    for mut condition in nested {
+        if subquery::is_semijoin(&condition) {
+            subquery::semijoin(cx, &mut node, &condition)?;
+        } else {
+            subquery::replace_all(cx, &mut node, &mut condition, true)?;
+            restrict(cx, &mut node, vec![condition])?;
+        }
+    }
+    Some(node)
+}
+
+/// Applies conditions without subqueries. Those that read an enclosing query are left to the join with it.
+fn restrict(cx: &Context<'_>, node: &mut Node, conditions: Vec<algebra::Expr>) -> Option<()> {
+    let (own, correlated): (Vec<_>, Vec<_>) = conditions.into_iter().partition(|condition| node.covers(condition));
+    node.correlation.extend(correlated);
+    if own.is_empty() { Some(()) } else { node.filter(node.scope(cx).condition(&algebra::Expr::conjunction(own))?) }
+}
+
+fn join(cx: &mut Context<'_>, join: &algebra::Join) -> Option<Node> {
+    let kind = match join.kind {
+        _ if join.lateral && join.right.is_volatile() => return None,
+        JoinKind::Inner => JoinType::Inner,
+        JoinKind::Left => JoinType::Left,
+        JoinKind::Right => JoinType::Right,
+        JoinKind::Full => JoinType::Full,
+    };
+    let (mut right, mut node, condition) = (lower(cx, &join.right)?, lower(cx, &join.left)?, cx.fold(&join.condition));
+    if matches!(kind, JoinType::Right | JoinType::Full) {
+        node.order.clear();
+        (node.correlation.is_empty() && right.correlation.is_empty()).then_some(())?;
+    }
+    if kind != JoinType::Inner {
+        // DataFusion takes a join without a condition for a cross join.
+        return node.join(cx, kind, right, vec![condition]).map(|()| node);
+    }
+    let mut conditions = std::mem::take(&mut right.correlation);
+    conditions.extend(condition.conjuncts().into_iter().cloned());
+    let is_own = |condition: &algebra::Expr| {
+        let is_outer = |column| !node.columns.contains_key(&column) && !right.columns.contains_key(&column);
+        !subquery::occurs_in(condition) && !condition.is_volatile() && !condition.reads(is_outer)
+    };
+    let (own, rest) = conditions.into_iter().partition(is_own);
+    node.join(cx, kind, right, own)?;
+    filter(cx, node, &algebra::Expr::conjunction(rest))
+}
+
+fn limit(cx: &Context<'_>, node: Node, limit: &algebra::Limit) -> Option<Node> {
+    let [skip, fetch] = [&limit.offset, &limit.count].map(|expr| match expr.as_ref().map(|expr| cx.fold(expr)) {
+        Some(expr) if expr.as_constant() != Some(&Datum::Null) => cx.count(&expr).map(Some),
+        _ => Some(None),
+    });
+    let (skip, fetch, node) = (skip?, fetch?, node.sorted());
+    // The optimizer adds the two.
+    skip.unwrap_or(0).checked_add(fetch.unwrap_or(0)).filter(|_| limit.ties.is_empty())?;
+    let [skip, fetch] = [skip, fetch].map(|rows| rows.map(|rows| Box::new(lit(rows))));
+    Some(Node { plan: Arc::new(LogicalPlan::Limit(Limit { skip, fetch, input: node.plan })), ..node })
+}
+
+fn set_operation(cx: &mut Context<'_>, operation: &SetOperation) -> Option<Node> {
+    (operation.operator == SetOperator::Union).then_some(())?;
+    let mut inputs = Vec::new();
+    for input in [&operation.left, &operation.right] {
+        // Programs expect UNION ALL to return sorted inputs one after the other, which only the row evaluator does.
+        let node = closed(cx, input).filter(|node| node.order.is_empty() || !operation.all)?;
+        inputs.push(rename(node, input, &operation.columns)?);
+    }
+    let node = union(cx, inputs, &operation.columns)?;
+    if operation.all { Some(node) } else { aggregate::distinct(cx, node, &operation.columns) }
+}
+
+/// Returns the rows of all nodes, each of which has the given columns.
+pub(super) fn union(cx: &mut Context<'_>, inputs: Vec<Node>, ids: &[ColumnId]) -> Option<Node> {
+    let (mut outputs, mut columns) = (vec![Vec::new(); inputs.len()], Vec::new());
+    for id in ids {
+        let values = inputs.iter().map(|input| input.columns.get(id).cloned()).collect::<Option<_>>()?;
+        let values = value::unify(values, &cx.functions)?;
+        let mut names = Vec::new();
+        columns.push((
+            *id,
+            values.first()?.clone().map(|_| {
+                let name = cx.new_name();
+                names.push(name.clone());
+                node::column(name)
+            }),
+        ));
+        for (value, output) in values.iter().zip(&mut outputs) {
+            output.extend(value.exprs().zip(&names).map(|(expr, name)| expr.clone().alias(name)));
+        }
+    }
+    let plans = inputs.into_iter().zip(outputs).map(|(input, exprs)| node::project(input.plan, exprs).map(Arc::new));
+    Some(Node::new(LogicalPlan::Union(built(Union::try_new(plans.collect::<Option<_>>()?))?), columns))
+}
+
+/// Gives the columns of a lowered relation other IDs, by position.
+fn rename(node: Node, relation: &Relation, ids: &[ColumnId]) -> Option<Node> {
+    let values = relation.columns().into_iter().zip(ids).map(|(own, id)| Some((*id, node.columns.get(&own)?.clone())));
+    Some(Node { columns: values.collect::<Option<_>>()?, ..node })
+}
+
+/// Inlines a common table.
+fn common_table(cx: &mut Context<'_>, id: CommonTableId, columns: &[ColumnId]) -> Option<Node> {
+    let (table, references) = cx.common_table(id)?;
+    let can_inline = !table.correlated && (references == 1 || is_repeatable(cx, &table.relation));
+    rename(can_inline.then(|| closed(cx, &table.relation))??, &table.relation, columns)
+}
+
+/// Returns true if each run of a relation returns the same rows, in whatever order its inputs arrive.
+pub(super) fn is_repeatable(cx: &mut Context<'_>, relation: &Relation) -> bool {
+    let is_float = |call: &algebra::AggregateCall| matches!(call.ty.id, TypeId::FLOAT4 | TypeId::FLOAT8);
+    !relation.is_volatile()
+        && relation.operators().into_iter().all(|operator| match operator {
+            Relation::Limit(..) | Relation::Window(..) | Relation::Distinct(..) => false,
+            Relation::Aggregate(_, aggregate) => !aggregate.calls.iter().any(|(_, call)| is_float(call)),
+            Relation::CommonTableScan { id, .. } => {
+                cx.nested(|cx| Some(is_repeatable(cx, &cx.common_table(*id)?.0.relation))) == Some(true)
+            }
+            _ => true,
+        })
+}

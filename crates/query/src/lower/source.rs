@@ -1,0 +1,216 @@
+//! The leaves of a lowered plan: tables, and relations without tables that the row evaluator computes.
+//!
+//! Invariant: an evaluated relation depends only on the statement's parameters and environment.
+
+use super::codec::{Codec, Form};
+use super::context::{Context, SharedEnvironment};
+use super::node::{Node, built};
+use super::value::Value;
+use crate::read::{AtollTable, external, map_error};
+use crate::{row_id, rows};
+use atoll_model::{RelationId, Result, SqlType};
+use atoll_sql::algebra::{self, ExprKind, Relation};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::eval::{Detached, Execution};
+use atoll_sql::types::Datum;
+use datafusion::arrow::array::{BinaryArray, RecordBatch, RecordBatchOptions};
+use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion::catalog::streaming::StreamingTable;
+use datafusion::catalog::{MemTable, TableProvider};
+use datafusion::common::{Column, TableReference};
+use datafusion::datasource::provider_as_source;
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::{ColumnarValue, Expr, LogicalPlanBuilder, Volatility, create_udf};
+use datafusion::physical_plan::stream::RecordBatchReceiverStreamBuilder;
+use datafusion::physical_plan::streaming::PartitionStream;
+use std::collections::{BTreeSet, HashSet};
+use std::fmt;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+const MAX_BATCH_ROWS: usize = 8192;
+const MAX_BATCH_BYTES: usize = 4 << 20;
+/// The number of times that the evaluator may yield while it computes a relation during planning.
+const MAX_PLANNING_POLLS: usize = 32;
+
+pub(super) fn scan(cx: &mut Context<'_>, scan: &algebra::Scan) -> Option<Node> {
+    let table = cx.inputs.catalog.tables.get(&RelationId(scan.table.oid)).filter(|_| scan.sample.is_none())?;
+    let name = TableReference::bare(cx.table_name(scan.alias.as_deref().unwrap_or(&table.name)));
+    let mut read = BTreeSet::new();
+    let mut column = |position: usize| {
+        read.insert(position);
+        Expr::Column(Column::new(Some(name.clone()), &table.columns[position].name))
+    };
+    let mut values = Vec::new();
+    for (id, own) in scan.read.iter().map(|index| (scan.columns[*index], &scan.table.columns[*index])) {
+        let position = table.position_of(&own.name)?;
+        values.push((id, Value::new(column(position), own.ty.id, Form::of_column(&table.columns[position].ty))));
+    }
+    if scan.identifies_rows {
+        let columns = row_id::identifying_columns(table).into_iter();
+        let (columns, types) = columns.map(|position| (column(position), table.columns[position].ty.clone())).unzip();
+        values.push((scan.row_id, row_id(columns, types)));
+    }
+    let mut node = leaf(name, Arc::new(AtollTable::new(table.clone(), None, true)), Some(read.into_iter().collect()))?;
+    node.define(cx, values).map(|()| node)
+}
+
+fn row_id(columns: Vec<Expr>, types: Vec<SqlType>) -> Value {
+    let signature = types.iter().map(SqlType::arrow).collect();
+    let encode = Arc::new(move |arguments: &[ColumnarValue]| {
+        let arrays = ColumnarValue::values_to_arrays(arguments)?;
+        let ids = (0..arrays[0].len()).map(|row| {
+            let values = arrays.iter().zip(&types).map(|(array, ty)| rows::read(array, row, ty));
+            row_id::unplaced(&values.collect::<Result<Vec<_>>>()?)
+        });
+        let ids = ids.collect::<Result<Vec<_>>>().map_err(external)?;
+        Ok(ColumnarValue::Array(Arc::new(BinaryArray::from_iter_values(ids))))
+    });
+    let call = create_udf("row_id", signature, DataType::Binary, Volatility::Immutable, encode).call(columns);
+    Value::new(call, TypeId::BYTEA, Form::Stored(SqlType::Bytea))
+}
+
+fn leaf(name: TableReference, provider: Arc<dyn TableProvider>, projection: Option<Vec<usize>>) -> Option<Node> {
+    let scan = LogicalPlanBuilder::scan(name, provider_as_source(provider), projection);
+    Some(Node::new(built(scan.and_then(LogicalPlanBuilder::build))?, []))
+}
+
+/// Returns true if a relation reads no table and holds no rows. It gains nothing from batches, and keeps its order in
+/// the row evaluator.
+pub(super) fn is_streaming(relation: &Relation) -> bool {
+    let mut pending = vec![relation];
+    while let Some(relation) = pending.pop() {
+        relation.for_each_subquery(&mut |subquery| pending.push(&subquery.relation));
+        match relation {
+            Relation::Unit | Relation::Values { .. } | Relation::Functions { .. } => {}
+            Relation::Filter(input, _)
+            | Relation::Map(input, _)
+            | Relation::Project(input, _)
+            | Relation::Limit(input, _) => pending.push(input),
+            Relation::Join(join) if join.lateral => pending.extend([&*join.left, &*join.right]),
+            _ => return false,
+        }
+    }
+    true
+}
+
+/// Returns true if a relation reads no table, session or enclosing query.
+fn is_self_contained(relation: &Relation) -> bool {
+    let operators = relation.operators();
+    let (mut tables, mut defined, mut is_contained) = (HashSet::new(), HashSet::new(), true);
+    // An operator precedes its inputs, so a common table is seen before its references.
+    for operator in &operators {
+        match operator {
+            Relation::Scan(_) | Relation::Modify(..) => return false,
+            Relation::CommonTableScan { id, .. } if !tables.contains(id) => return false,
+            Relation::With(_, own) => tables.extend(own.iter().map(|table| table.id)),
+            Relation::Recursion(recursion) => tables.extend([recursion.id]),
+            _ => {}
+        }
+    }
+    operators.iter().for_each(|operator| defined.extend(operator.columns()));
+    for operator in operators {
+        operator.for_each_expr(&mut |expr| {
+            is_contained &= !expr.reads(|column| !defined.contains(&column))
+                && !expr.any(&mut |part| matches!(&part.kind, ExprKind::Call(call) if call.code.is_none()));
+        });
+    }
+    is_contained
+}
+
+pub(super) fn evaluated(cx: &mut Context<'_>, relation: &Relation) -> Option<Node> {
+    let ids = is_self_contained(relation).then(|| relation.columns())?;
+    let codecs = ids.iter().map(|id| Codec::of(&cx.column_types[id.index()])).collect::<Option<Vec<_>>>()?;
+    let fields: Vec<Field> = codecs.iter().map(|codec| Field::new(cx.new_name(), codec.form.arrow(), true)).collect();
+    let schema = Arc::new(Schema::new(fields));
+    let rows = EvaluatedRows {
+        relation: Arc::new(relation.clone()),
+        all_columns: cx.column_types.len(),
+        codecs: codecs.clone(),
+        schema: schema.clone(),
+        parameters: cx.inputs.parameters.clone(),
+        environment: cx.inputs.environment.clone(),
+    };
+    let provider: Arc<dyn TableProvider> = match rows.only_batch() {
+        Some(batch) => Arc::new(built(MemTable::try_new(schema, vec![vec![batch]]))?),
+        None => Arc::new(built(StreamingTable::try_new(schema, vec![Arc::new(rows)]))?),
+    };
+    let node = leaf(TableReference::bare(cx.table_name("rows")), provider, None)?;
+    let columns = node.plan.schema().columns().into_iter().map(Expr::Column);
+    let values = columns.zip(codecs).map(|(column, codec)| Value::new(column, codec.ty, codec.form));
+    Some(Node { columns: ids.into_iter().zip(values).collect(), ..node })
+}
+
+#[derive(Clone)]
+struct EvaluatedRows {
+    relation: Arc<Relation>,
+    /// The number of columns in the whole statement.
+    all_columns: usize,
+    codecs: Vec<Codec>,
+    schema: SchemaRef,
+    parameters: Arc<[Datum]>,
+    environment: SharedEnvironment,
+}
+
+impl EvaluatedRows {
+    fn start<'a>(&'a self, backend: &'a mut Detached) -> Result<Execution<'a>> {
+        Execution::of_relation(&self.relation, self.all_columns, &self.parameters, backend, &*self.environment)
+    }
+
+    /// Returns the next batch, and true if it is the last.
+    async fn next_batch(&self, execution: &mut Execution<'_>) -> Result<(RecordBatch, bool)> {
+        let (mut columns, mut rows, mut bytes) = (vec![Vec::new(); self.codecs.len()], 0, 0);
+        let is_last = loop {
+            let Some(row) = execution.next_row().await? else { break true };
+            (rows, bytes) = (rows + 1, bytes + row.iter().map(Datum::memory_size).sum::<usize>());
+            columns.iter_mut().zip(row).for_each(|(column, value)| column.push(value));
+            if rows == MAX_BATCH_ROWS || bytes >= MAX_BATCH_BYTES {
+                break false;
+            }
+        };
+        let arrays = self.codecs.iter().zip(&columns).map(|(codec, values)| codec.encode(values));
+        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        let batch = RecordBatch::try_new_with_options(self.schema.clone(), arrays.collect::<Result<_>>()?, &options);
+        Ok((batch.map_err(|error| map_error(error.into()))?, is_last))
+    }
+
+    /// Computes a small relation at once. A join then knows its size, and can look its values up in an index.
+    fn only_batch(&self) -> Option<RecordBatch> {
+        let mut backend = Detached;
+        let mut execution = self.start(&mut backend).ok()?;
+        let mut next = std::pin::pin!(self.next_batch(&mut execution));
+        let mut context = std::task::Context::from_waker(Waker::noop());
+        match (0..MAX_PLANNING_POLLS).map(|_| next.as_mut().poll(&mut context)).find(Poll::is_ready)? {
+            Poll::Ready(Ok((batch, true))) => Some(batch),
+            _ => None,
+        }
+    }
+}
+
+impl PartitionStream for EvaluatedRows {
+    fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
+        let mut stream = RecordBatchReceiverStreamBuilder::new(self.schema.clone(), 1);
+        let (rows, sender) = (self.clone(), stream.tx());
+        stream.spawn(async move {
+            let mut backend = Detached;
+            let mut execution = rows.start(&mut backend).map_err(external)?;
+            loop {
+                let (batch, is_last) = rows.next_batch(&mut execution).await.map_err(external)?;
+                if sender.send(Ok(batch)).await.is_err() || is_last {
+                    return Ok(());
+                }
+            }
+        });
+        stream.build()
+    }
+}
+
+impl fmt::Debug for EvaluatedRows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EvaluatedRows").field("codecs", &self.codecs).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,221 @@
+//! Turns subqueries into joins.
+//!
+//! A subquery that decides whether a row is kept becomes a semijoin or an antijoin. Any other is grouped by the values
+//! that its conditions equate with the enclosing query, and then joined on them.
+//!
+//! Invariant: the join for a value returns each row of the enclosing query exactly once.
+
+use super::context::Context;
+use super::node::{self, Node};
+use super::value::{Value, case};
+use super::{aggregate, relation};
+use crate::read::external;
+use atoll_sql::algebra::{self, AggregateCall, ColumnId, ExprKind, Relation, Subquery, SubqueryKind, Test};
+use atoll_sql::catalog::TypeId;
+use datafusion::arrow::array::AsArray;
+use datafusion::arrow::datatypes::{DataType, Int64Type};
+use datafusion::common::JoinType;
+use datafusion::logical_expr::{
+    BinaryExpr, ColumnarValue, Expr, ExprSchemable, Join, LogicalPlan, Operator, Volatility, create_udf, lit,
+};
+use std::sync::Arc;
+
+pub(super) fn occurs_in(expr: &algebra::Expr) -> bool {
+    expr.any(&mut |part| matches!(part.kind, ExprKind::Subquery(_)))
+}
+
+/// Returns the subquery of `[NOT] EXISTS`, ANY or ALL, and whether it is negated.
+fn as_semijoin(condition: &algebra::Expr) -> Option<(&Subquery, bool)> {
+    let (kind, negated) = match &condition.kind {
+        ExprKind::Not(operand) => (&operand.kind, true),
+        kind => (kind, false),
+    };
+    let ExprKind::Subquery(subquery) = kind else { return None };
+    matches!(subquery.kind, SubqueryKind::Exists | SubqueryKind::Any | SubqueryKind::All).then_some((subquery, negated))
+}
+
+pub(super) fn is_semijoin(condition: &algebra::Expr) -> bool {
+    as_semijoin(condition).is_some()
+}
+
+/// Keeps the rows for which a condition that satisfies [`is_semijoin`] is true.
+pub(super) fn semijoin(cx: &mut Context<'_>, node: &mut Node, condition: &algebra::Expr) -> Option<()> {
+    let (subquery, negated) = as_semijoin(condition).filter(|_| !condition.is_volatile())?;
+    let (rows, is_all) = (relation::lower(cx, rows_of(cx, subquery))?, subquery.kind == SubqueryKind::All);
+    // `x > ALL (…)` is `NOT (NOT x > ANY (…))`.
+    let test = if is_all { subquery.value.clone().negated() } else { subquery.value.clone() };
+    let kind = if negated == is_all { JoinType::LeftSemi } else { JoinType::LeftAnti };
+    if subquery.kind == SubqueryKind::Exists {
+        let on = if rows.correlation.is_empty() { vec![test] } else { vec![] };
+        return node.join(cx, kind, rows, on);
+    }
+    let (lowered, is_nullable) = lower_test(cx, node, &rows, &test)?;
+    match lowered {
+        _ if kind == JoinType::LeftSemi || !is_nullable => node.join(cx, kind, rows, vec![test]),
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right })
+            if rows.correlation.is_empty() && left.any_column_refs() && right.any_column_refs() =>
+        {
+            let join = node::join(node.plan.clone(), kind, rows.plan, None)?;
+            node.plan = Arc::new(LogicalPlan::Join(Join { on: vec![(*left, *right)], null_aware: true, ..join }));
+            Some(())
+        }
+        _ => node.join(cx, kind, rows, vec![test.test(Test::False).negated()]),
+    }
+}
+
+/// Returns the relation of a subquery, without a LIMIT that makes no difference to EXISTS.
+fn rows_of<'s>(cx: &Context<'_>, subquery: &'s Subquery) -> &'s Relation {
+    match below_select_list(&subquery.relation).0 {
+        Relation::Limit(input, limit)
+            if subquery.kind == SubqueryKind::Exists
+                && subquery.correlated
+                && limit.offset.is_none()
+                && limit.count.as_ref().and_then(|count| cx.count(count)) > Some(0) =>
+        {
+            input
+        }
+        _ => &subquery.relation,
+    }
+}
+
+type SelectList = [(ColumnId, algebra::Expr)];
+
+/// Returns the operator below the computed columns of a query, and those columns from the top down.
+fn below_select_list(mut relation: &Relation) -> (&Relation, Vec<&SelectList>) {
+    let mut lists = Vec::new();
+    while let Relation::Project(input, _) | Relation::Map(input, _) = relation {
+        if let Relation::Map(_, columns) = relation {
+            lists.push(columns.as_slice());
+        }
+        relation = input;
+    }
+    (relation, lists)
+}
+
+/// Lowers the comparison of ANY or ALL, and returns whether it can be NULL.
+fn lower_test(cx: &Context<'_>, node: &Node, rows: &Node, test: &algebra::Expr) -> Option<(Expr, bool)> {
+    let mut both = node.clone();
+    both.join(cx, JoinType::Inner, rows.clone(), vec![])?;
+    let test = both.scope(cx).condition(test)?;
+    let is_nullable = test.nullable(both.plan.schema()).ok()?;
+    Some((test, is_nullable))
+}
+
+/// Joins a node with the subqueries of an expression, and replaces them with columns. If `is_condition`, the caller
+/// treats NULL like false.
+pub(super) fn replace_all(
+    cx: &mut Context<'_>,
+    node: &mut Node,
+    expr: &mut algebra::Expr,
+    is_condition: bool,
+) -> Option<()> {
+    if !occurs_in(expr) {
+        return Some(());
+    }
+    if let ExprKind::Subquery(subquery) = &expr.kind {
+        let value = (!expr.is_volatile()).then(|| lower(cx, node, subquery, is_condition))??;
+        let column = cx.new_column();
+        *expr = algebra::Expr::column(column, expr.ty.clone());
+        return node.define(cx, vec![(column, value)]);
+    }
+    let is_condition = is_condition && matches!(expr.kind, ExprKind::And(_) | ExprKind::Or(_));
+    // A join would also compute the branches that no row reaches, which may fail.
+    let eager_operands = match expr.kind {
+        ExprKind::Case(..) | ExprKind::Coalesce(_) | ExprKind::Let(..) | ExprKind::MapArray(..) => 1,
+        _ => usize::MAX,
+    };
+    let mut operands = Vec::new();
+    expr.for_each_operand_mut(&mut |operand| operands.push(operand));
+    cx.nested(|cx| {
+        operands.into_iter().take(eager_operands).try_for_each(|operand| replace_all(cx, node, operand, is_condition))
+    })
+}
+
+fn lower(cx: &mut Context<'_>, node: &mut Node, subquery: &Subquery, is_condition: bool) -> Option<Value> {
+    match (subquery.kind, below_select_list(&subquery.relation)) {
+        (SubqueryKind::Single, (Relation::Aggregate(input, aggregate), lists)) if aggregate.sets == [[0; 0]] => {
+            let rows = relation::lower(cx, input)?;
+            join_groups(cx, node, rows, &aggregate.calls, Vec::new())?;
+            lists.into_iter().rev().try_for_each(|columns| relation::map(cx, node, columns))?;
+            node.scope(cx).value(&subquery.value)
+        }
+        (SubqueryKind::Single, _) => {
+            let (rows, column) = (relation::lower(cx, &subquery.relation)?, subquery.value.as_column()?);
+            let carried = vec![(column, rows.columns.get(&column)?.clone())];
+            let count = join_count(cx, node, rows, carried)?;
+            let value = node.columns.get(&column)?.clone();
+            Some(Value { expr: only_row(count, &value), ..value })
+        }
+        // Without correlation, the row evaluator stops at the first row.
+        (SubqueryKind::Exists, _) if subquery.correlated => {
+            let rows = relation::lower(cx, rows_of(cx, subquery))?;
+            Some(Value::boolean(join_count(cx, node, rows, Vec::new())?.gt(lit(0_i64))))
+        }
+        (SubqueryKind::Any, _) => {
+            let mut rows = relation::lower(cx, &subquery.relation)?;
+            (is_condition || !lower_test(cx, node, &rows, &subquery.value)?.1).then_some(())?;
+            rows.correlation.extend(subquery.value.conjuncts().into_iter().cloned());
+            Some(Value::boolean(join_count(cx, node, rows, Vec::new())?.gt(lit(0_i64))))
+        }
+        _ => None,
+    }
+}
+
+/// Gives each row of a node the number of its correlated rows, and the `carried` values of one of them.
+fn join_count(cx: &mut Context<'_>, node: &mut Node, rows: Node, carried: Vec<(ColumnId, Value)>) -> Option<Expr> {
+    let call = AggregateCall {
+        call: aggregate::built_in("count", Vec::new())?,
+        direct_arguments: Vec::new(),
+        ty: TypeId::INT8.into(),
+        distinct: false,
+        order_by: Vec::new(),
+        sort_values: Vec::new(),
+        filter: None,
+    };
+    let column = cx.new_column();
+    join_groups(cx, node, rows, &[(column, call)], carried)?;
+    Some(node.columns.get(&column)?.expr.clone())
+}
+
+/// Gives each row of a node the aggregates over its correlated rows.
+fn join_groups(
+    cx: &mut Context<'_>,
+    node: &mut Node,
+    mut rows: Node,
+    calls: &[(ColumnId, AggregateCall)],
+    carried: Vec<(ColumnId, Value)>,
+) -> Option<()> {
+    let (mut on, mut keys) = (std::mem::take(&mut rows.correlation), Vec::new());
+    let reads_rows = |expr: &algebra::Expr| expr.reads(|column| rows.columns.contains_key(&column));
+    for condition in on.iter_mut().filter(|condition| reads_rows(condition)) {
+        let (left, _) = condition.as_equality().filter(|(left, right)| reads_rows(left) != reads_rows(right))?;
+        let side = usize::from(!reads_rows(left));
+        let ExprKind::Call(call) = &mut condition.kind else { return None };
+        let (key, column) = (&mut call.arguments[side], cx.new_column());
+        keys.push((column, rows.scope(cx).value(key)?));
+        *key = algebra::Expr::column(column, key.ty.clone());
+    }
+    let groups = aggregate::group(cx, rows, keys, calls, carried)?;
+    if on.is_empty() {
+        return node.join(cx, JoinType::Inner, groups, on);
+    }
+    node.join(cx, JoinType::Left, groups, on)?;
+    let or_zero = |count: Expr| case(&[count.clone().is_null()], [lit(0_i64), count]);
+    let counts = calls.iter().filter(|(_, call)| call.call.function.name == "count");
+    let counts = counts.map(|(id, _)| (*id, node.columns[id].clone().map(or_zero))).collect();
+    node.define(cx, counts)
+}
+
+/// Returns an expression that has the value, and fails if the count exceeds 1.
+fn only_row(count: Expr, value: &Value) -> Expr {
+    let check = Arc::new(|arguments: &[ColumnarValue]| {
+        let arrays = ColumnarValue::values_to_arrays(arguments)?;
+        if arrays[0].as_primitive::<Int64Type>().iter().any(|count| count > Some(1)) {
+            return Err(external(Subquery::too_many_rows()));
+        }
+        Ok(ColumnarValue::Array(arrays[1].clone()))
+    });
+    let ty = value.form().arrow();
+    create_udf("only_row", vec![DataType::Int64, ty.clone()], ty, Volatility::Immutable, check)
+        .call(vec![count, value.expr.clone()])
+}

@@ -1,0 +1,106 @@
+//! Runs a query that neither writes nor locks, on the executor that suits its size.
+//!
+//! The row evaluator needs no planning, so it tries first, within a budget. Then the batch executor takes over. That
+//! may evaluate an expression for rows that SQL would not, and its decimals have only 38 digits, so the row evaluator
+//! has the last word on errors in the data.
+//!
+//! Invariant: a query starts again only in the same snapshot, before it has returned a row, and if it has no effects.
+
+use super::backend::TransactionBackend;
+use super::batch::{self, Parts};
+use super::environment::StatementEnvironment;
+use super::output::{self, Chunk, ChunkSink};
+use super::plan::RowPlan;
+use super::{RunContext, Usage};
+use atoll_model::{ErrorKind, Result, Row, Value};
+use atoll_ports::session::BatchStream;
+use atoll_sql::eval;
+use atoll_sql::types::Datum;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::sync::Arc;
+
+/// The budget of a small query: its checks for an interrupt, which the evaluator makes every 1,024 steps, and the size
+/// of its result.
+const SMALL_QUERY_CHECKS: u32 = 8;
+const SMALL_RESULT_BYTES: usize = 4 << 20;
+
+/// Runs a query row by row. Returns `None` if it exceeds the budget of a small query.
+pub(crate) async fn run_small(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Option<Vec<Row>>> {
+    let environment = StatementEnvironment::new(plan, cx).with_budget(SMALL_QUERY_CHECKS);
+    let mut backend = TransactionBackend::new(plan, cx, false);
+    let result = super::collect(plan, parameters, &mut backend, &environment, Usage::up_to(SMALL_RESULT_BYTES)).await;
+    let is_large =
+        result.as_ref().is_err_and(|error| environment.is_over_budget() || error.kind() == ErrorKind::OutOfMemory);
+    crate::metrics::record_small_plan(!is_large);
+    if is_large {
+        backend.abandon();
+        plan.history.record_large();
+        return Ok(None);
+    }
+    result.map(Some)
+}
+
+/// Runs a query in batches as far as possible, and waits for its first rows.
+pub(crate) async fn run_large(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<BatchStream> {
+    let start = |parts| first_rows(start(&plan, &cx, &parameters, parts));
+    let result = match Parts::plan(&plan, &cx, &parameters).await {
+        Ok(parts) if parts.is_empty() || plan.has_effects => return start(parts).await,
+        Ok(parts) => start(parts).await,
+        Err(error) => Err(error),
+    };
+    match result {
+        Err(error) if batch::may_be_own_limit(&error) => {
+            start(Parts::default()).await.map_err(|second| super::better_error(error, second))
+        }
+        result => result,
+    }
+}
+
+pub(super) fn start(plan: &Arc<RowPlan>, cx: &RunContext, parameters: &[Datum], mut parts: Parts) -> BatchStream {
+    parts.start_result(plan, cx).unwrap_or_else(|| {
+        output::batches(&plan.columns, chunks(plan.clone(), cx.clone(), parameters.to_vec(), Mode::Large(parts)))
+    })
+}
+
+/// Reads ahead, so that a short result has its error before any row.
+async fn first_rows(mut batches: BatchStream) -> Result<BatchStream> {
+    let (mut first, mut rows, mut bytes) = (Vec::new(), 0, 0);
+    while !output::is_full(rows, bytes) {
+        let Some(batch) = batches.try_next().await? else { return Ok(stream::iter(first).boxed()) };
+        (rows, bytes) = (rows + batch.num_rows(), bytes + batch.get_array_memory_size());
+        first.push(Ok(batch));
+    }
+    Ok(stream::iter(first).chain(batches).boxed())
+}
+
+/// What the row evaluator runs a query as.
+pub(super) enum Mode {
+    Statement,
+    Cursor,
+    Large(Parts),
+}
+
+pub(super) fn chunks(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>, mode: Mode) -> output::Chunks {
+    output::generate(move |sink: ChunkSink| {
+        async move {
+            let environment = StatementEnvironment::new(&plan, &cx);
+            let mut backend = TransactionBackend::new(&plan, &cx, matches!(mode, Mode::Cursor));
+            if let Mode::Large(parts) = mode {
+                backend.set_parts(parts);
+            }
+            let mut execution = eval::Execution::new(&plan.algebra, &parameters, &mut backend, &environment)?;
+            let (mut rows, mut bytes) = (Vec::new(), 0);
+            while let Some(row) = execution.next_row().await? {
+                let row = output::row(&plan, &row, &environment.settings)?;
+                bytes += row.iter().map(Value::size).sum::<usize>();
+                rows.push(row);
+                if plan.locks_rows || output::is_full(rows.len(), bytes) {
+                    sink.send(Chunk { rows: std::mem::take(&mut rows), is_last: false }).await;
+                    bytes = 0;
+                }
+            }
+            Ok(Chunk { rows, is_last: true })
+        }
+        .boxed()
+    })
+}

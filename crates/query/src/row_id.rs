@@ -1,0 +1,45 @@
+//! The identity of a row within a statement.
+
+use atoll_model::{Error, Result, Table, Value};
+use atoll_ports::cluster::Transaction;
+use atoll_sql::eval::RowId;
+use std::sync::Arc;
+
+/// The fragment position in the ID of a row that has not been written yet.
+const UNWRITTEN: usize = usize::MAX;
+/// The fragment position in the ID of a row from the batch executor, which does not know its fragment.
+const UNPLACED: usize = usize::MAX - 1;
+
+/// Returns the ID of the row with `key` in the fragment at `position`.
+pub(crate) fn encode(position: usize, key: &[Value]) -> Result<RowId> {
+    let bytes = postcard::to_extend(&(position, key), Vec::new());
+    bytes.map(RowId::from).map_err(|error| Error::internal(format!("could not encode a row ID: {error}")))
+}
+
+/// Returns an ID for the row that a statement inserts with its change of this number.
+pub(crate) fn unwritten(number: usize) -> Result<RowId> {
+    encode(UNWRITTEN, &[Value::Int8(number as i64)])
+}
+
+/// Returns the positions of the columns that determine a row's key and fragment.
+pub(crate) fn identifying_columns(table: &Table) -> Vec<usize> {
+    [table.key_positions(), table.fragmentation_positions()].concat()
+}
+
+/// Returns the ID of the row with the given values in its [`identifying_columns`].
+pub(crate) fn unplaced(values: &[Value]) -> Result<RowId> {
+    encode(UNPLACED, values)
+}
+
+/// Returns the fragment position and the key of a stored row.
+pub(crate) async fn locate(id: &RowId, table: &Arc<Table>, txn: &dyn Transaction) -> Result<(usize, Vec<Value>)> {
+    match postcard::from_bytes::<(usize, Vec<Value>)>(id) {
+        Err(_) | Ok((UNWRITTEN, _)) => Err(Error::internal("a row ID refers to no stored row")),
+        Ok((UNPLACED, values)) => {
+            let mut row = vec![Value::Null; table.columns.len()];
+            identifying_columns(table).into_iter().zip(values).for_each(|(position, value)| row[position] = value);
+            Ok((txn.place(table, &row).await?, table.key_of(&row)))
+        }
+        Ok(located) => Ok(located),
+    }
+}

@@ -1,0 +1,134 @@
+//! Replaces the constants of a statement with parameters, so that statements that differ only in them share a plan.
+//!
+//! Invariant: the template means what the statement means, if each integer is declared as `integer` and each string has
+//! no declared type. Only operands in WHERE, SET and VALUES are replaced. A constant elsewhere may be a column number
+//! or a type modifier, or may have to match an expression in GROUP BY.
+
+use super::Keyword as K;
+use super::lexer::{self, MAX_NAME_BYTES, Token, TokenKind as T};
+use smol_str::SmolStr;
+use std::fmt::Write;
+use std::ops::Range;
+
+/// Maximum number of constants. Longer lists rarely recur with the same length.
+const MAX_CONSTANTS: usize = 64;
+
+/// A query or a change without its constants.
+#[derive(Debug)]
+pub struct Template {
+    /// The statement with parameters.
+    pub text: String,
+    /// The value of each parameter.
+    pub constants: Vec<Constant>,
+    /// The bytes of the statement in the original text, without its semicolon.
+    pub span: Range<usize>,
+}
+
+/// A constant of a [`Template`].
+#[derive(Clone, PartialEq, Debug)]
+pub enum Constant {
+    /// An `integer`.
+    Integer(i32),
+    /// A string, whose type depends on its use.
+    String(SmolStr),
+}
+
+impl Template {
+    /// Returns the template of a text, if that is one query or change with constants and without parameters.
+    pub fn of(text: &str) -> Option<Template> {
+        let all = lexer::tokenize(text).ok().filter(|tokens| tokens.error.is_none())?;
+        let length = all.list.iter().rposition(|token| !matches!(token.kind, T::End | T::Symbol(';')))? + 1;
+        let tokens = &all.list[..length];
+        matches!(tokens[0].kind, T::Keyword(K::Select | K::Insert | K::Update | K::Delete | K::With)).then_some(())?;
+        let span = tokens[0].range().start..tokens[length - 1].range().end;
+        let mut template = Template { text: String::with_capacity(span.len()), constants: Vec::new(), span };
+        let (mut copied, mut is_in_clause, mut lists) = (template.span.start, false, Vec::new());
+        for (index, token) in tokens.iter().enumerate().skip(1) {
+            let constant = match token.kind {
+                T::Parameter(_) | T::Symbol(';') | T::Keyword(K::Rollup | K::Cube | K::Grouping) => return None,
+                // The client is told that such a name is truncated.
+                T::Word | T::QuotedIdentifier(_) if token.range().len() > MAX_NAME_BYTES => return None,
+                T::Integer(value) if is_in_clause => Constant::Integer(value),
+                T::String(value) if is_in_clause => Constant::String(all.value(value)),
+                kind => {
+                    match kind {
+                        T::Keyword(K::Where | K::Set | K::Values) => is_in_clause = true,
+                        T::Keyword(K::Select | K::Group | K::Order | K::Returning) => is_in_clause = false,
+                        T::Symbol('(') => {
+                            lists
+                                .push(matches!(tokens[index - 1].kind, T::Keyword(K::In | K::Values) | T::Symbol(',')));
+                        }
+                        T::Symbol(')') => _ = lists.pop(),
+                        _ => {}
+                    }
+                    continue;
+                }
+            };
+            let Some((first, constant)) = operand(tokens, index, constant, lists.last() == Some(&true)) else {
+                continue;
+            };
+            template.constants.push(constant);
+            let before = &text[copied..tokens[first].range().start];
+            // `AND'x'` must not become the name `AND$1`.
+            let space = if before.ends_with(char::is_alphabetic) { " " } else { "" };
+            write!(template.text, "{before}{space}${}", template.constants.len()).ok()?;
+            copied = token.range().end;
+        }
+        template.text.push_str(&text[copied..template.span.end]);
+        (1..=MAX_CONSTANTS).contains(&template.constants.len()).then_some(template)
+    }
+}
+
+/// Returns the index of a constant's first token and its value with its sign, if the constant is a whole operand.
+fn operand(tokens: &[Token], index: usize, constant: Constant, is_in_list: bool) -> Option<(usize, Constant)> {
+    let begins_operand = |index: usize| match tokens[index - 1].kind {
+        T::Symbol('=' | '<' | '>' | '+' | '*') | T::LessEquals | T::GreaterEquals | T::NotEquals => true,
+        T::Symbol('-') => matches!(tokens[index - 2].kind, T::Word | T::QuotedIdentifier(_)),
+        T::Keyword(K::Between | K::And) => true,
+        T::Symbol('(' | ',') => is_in_list,
+        _ => false,
+    };
+    match tokens.get(index + 1).map(|next| next.kind) {
+        None | Some(T::Symbol(')' | ',' | '+' | '-')) => {}
+        Some(T::Keyword(K::And | K::Or | K::Where | K::Group | K::Order | K::Limit | K::For | K::Returning)) => {}
+        Some(T::DoubleColon) if matches!(constant, Constant::String(_)) => {}
+        _ => return None,
+    }
+    match constant {
+        Constant::Integer(value) if tokens[index - 1].kind == T::Symbol('-') && begins_operand(index - 1) => {
+            Some((index - 1, Constant::Integer(-value)))
+        }
+        constant => begins_operand(index).then_some((index, constant)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replaces_operands() {
+        let template =
+            Template::of(" UPDATE t SET n = n + -5, m = m - 1 WHERE s IN ('it''s'::text) ; ").expect("template");
+        assert_eq!(template.text, "UPDATE t SET n = n + $1, m = m - $2 WHERE s IN ($3::text)");
+        assert_eq!(template.constants, [Constant::Integer(-5), Constant::Integer(1), Constant::String("it's".into())]);
+    }
+
+    #[test]
+    fn keeps_constants_that_are_syntax() {
+        let rest =
+            "AND b::numeric(5, 2) > -1::text::int AND d < date '2020-01-01' GROUP BY a + 1 ORDER BY 1, 2 LIMIT 3";
+        let template =
+            Template::of(&format!("SELECT a + 1, 2 FROM t WHERE a BETWEEN'1' AND 9 {rest}")).expect("template");
+        assert_eq!(template.text, format!("SELECT a + 1, 2 FROM t WHERE a BETWEEN $1 AND $2 {rest}"));
+    }
+
+    #[test]
+    fn rejects_other_texts() {
+        for text in
+            ["", "SET a = 1", "SELECT WHERE a = 1; SELECT", "SELECT WHERE a = $1 AND b = 1", "SELECT WHERE a = '"]
+        {
+            assert!(Template::of(text).is_none(), "{text}");
+        }
+    }
+}
