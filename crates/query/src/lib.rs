@@ -1,10 +1,9 @@
 //! Atoll's query layer: binder, router, localization, optimizer rules, DML and EXPLAIN. This is the only crate that
 //! depends on DataFusion.
 //!
-//! [`SqlEngine`] is the entry point for the listeners. There are three execution paths. A *keyed* statement, which
-//! finds its rows by key, runs directly against storage. Any other query goes through DataFusion (bind, localize,
-//! reduce, execute). DML computes row images with DataFusion and writes them in a transaction. All other statements
-//! change the catalog.
+//! [`SqlEngine`] is the entry point for the listeners. `row` runs the plans of `atoll_sql`, and hands their large parts
+//! to DataFusion through `lower` and `read`. A *keyed* statement, which finds its row by key, runs directly against
+//! storage. DataFusion's SQL planner binds the statements that `atoll_sql` cannot.
 
 mod broker;
 mod clock;

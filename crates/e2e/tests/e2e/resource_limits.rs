@@ -71,8 +71,8 @@ fn exponential_statements_run_on_the_row_executor_or_are_rejected() {
 fn statement_timeout_interrupts_planning() {
     let (_atoll, mut client) = start();
     // The plan has thousands of nodes. PREPARE only plans and never yields to the runtime, so a timer alone could not
-    // interrupt it.
-    let prepare = format!("PREPARE p AS {}", doubling_cte_query(11));
+    // interrupt it. The system view makes the statement need the planner.
+    let prepare = format!("PREPARE p AS {}, atoll.sites", doubling_cte_query(11));
     run(&mut client, "SET statement_timeout = 1");
     assert_eq!(expect_sql_error(&mut client, &prepare).0, "57014");
 }
@@ -95,12 +95,16 @@ fn huge_results_are_rejected_before_they_are_built() {
     ] {
         assert_too_large(&mut client, &format!("SELECT {expr} AS v FROM t"));
     }
+    // The system view makes these statements need the planner.
+    let large_batch = "SELECT max(repeat('x', 1000000 + g)) FROM generate_series(1, 80000) g";
     for sql in [
-        "SELECT max(repeat('x', 1000000 + g)) FROM generate_series(1, 80000) g",
+        large_batch,
         "WITH w AS (SELECT random() AS r FROM generate_series(1, 100000000)) SELECT count(*) FROM w a, w b",
     ] {
-        assert_too_large(&mut client, sql);
+        assert_too_large(&mut client, &format!("{sql}, atoll.sites"));
     }
+    run(&mut client, "SET atoll.small_plans = off");
+    assert_eq!(expect_sql_error(&mut client, large_batch).0, "53200");
     // Either error is valid, because the memory pool counts the delimiters too and may be exhausted before the size
     // limit is reached.
     let long_delimiter_sql =

@@ -594,3 +594,33 @@ fn http_returns_exact_numerics_as_json_numbers() {
     let expected = r#""data":[{"a":1.50,"b":0.33333333333333333333,"c":"NaN","d":"-Infinity","e":[1.50,2]}]"#;
     assert!(text.contains(expected), "{text}");
 }
+
+#[test]
+fn statements_that_share_a_template_keep_their_own_constants() {
+    on_both_servers(|server| {
+        let mut client = connect(server);
+        run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, s smallint, v varchar(2), d date)");
+        run(&mut client, "INSERT INTO t VALUES (1, 30000, 'a', '2024-01-01')");
+        run(&mut client, "INSERT INTO t VALUES (2, -1, 'b''', 'Feb 2, 2024')");
+        assert_fails(&mut client, "INSERT INTO t VALUES (3, 40000, 'c', '2024-01-01')", "22003");
+        assert_fails(&mut client, "INSERT INTO t VALUES (3, 0, 'ccc', '2024-01-01')", "22001");
+        assert_fails(&mut client, "INSERT INTO t VALUES (3, 0, 'c', '2024-02-30')", "22008");
+        run(&mut client, "UPDATE t SET s = s - 40000 WHERE id = 1");
+        for (condition, expected) in [
+            ("s = -10000", "1"),
+            ("s = -1", "2"),
+            ("s = 40000", ""),
+            ("s = '-1'", "2"),
+            ("v = 'b'''", "2"),
+            ("v = 'b''x'", ""),
+            ("d > '2024-01-15'", "2"),
+            ("d > '-infinity'", "1,2"),
+        ] {
+            assert_eq!(
+                rows(&mut client, &format!("SELECT id FROM t WHERE {condition} ORDER BY 1")).join(","),
+                expected,
+                "{condition}"
+            );
+        }
+    });
+}

@@ -146,6 +146,11 @@ fn statements(number: usize) -> Vec<(String, bool)> {
 fn run_query(client: &mut Client, number: usize) -> Result<Reply, String> {
     let mut result = Err("no statement returned rows".to_string());
     for (sql, returns_rows) in statements(number) {
+        if returns_rows {
+            // The row executor would return the same rows, many times more slowly.
+            let plan = client.query(&format!("EXPLAIN {sql}")).map_err(|e| e.to_string())?.rows;
+            assert!(!plan.contains(&vec![Some("Row executor".to_owned())]), "query {number} is not fully lowered");
+        }
         let reply = client.query(&sql).map_err(|e| e.to_string());
         match reply {
             Ok(reply) if returns_rows => result = Ok(reply),

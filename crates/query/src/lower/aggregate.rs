@@ -52,8 +52,7 @@ pub(super) fn lower(cx: &mut Context<'_>, input: &Relation, aggregate: &algebra:
         node.define(cx, constants)?;
         nodes.push(node);
     }
-    let mut columns: Vec<ColumnId> = nodes.first()?.columns.keys().copied().collect();
-    columns.sort_unstable();
+    let columns: Vec<ColumnId> = nodes.first()?.ordered_columns().map(|(id, _)| id).collect();
     if sets == 1 { nodes.pop() } else { relation::union(cx, nodes, &columns) }
 }
 
@@ -94,8 +93,7 @@ pub(super) fn distinct(cx: &mut Context<'_>, mut node: Node, keys: &[ColumnId]) 
         let partition = node.keys(cx, &values)?;
         return window::first_rows(cx, node, partition);
     }
-    let mut others: Vec<_> = node.columns.clone().into_iter().filter(|(id, _)| !keys.contains(id)).collect();
-    others.sort_by_key(|(id, _)| *id);
+    let others = node.ordered_columns().filter(|(id, _)| !keys.contains(id)).collect();
     let order = node.order.clone();
     Some(Node { order, ..group(cx, node, keys.iter().copied().zip(values).collect(), &[], others)? })
 }
@@ -123,19 +121,26 @@ pub(super) fn lower_call(
     match (call.function.name, distinct) {
         ("count", true) => Some(Value::bigint(collect(cx, count_distinct(value.key(&cx.functions))))),
         ("count", false) => Some(Value::bigint(collect(cx, count(value.expr)))),
-        (name @ ("min" | "max"), _) if value.form().is_ordered() && value.scale.is_none() => {
-            Some(value.map(|expr| collect(cx, if name == "min" { &MIN } else { &MAX }.call(vec![expr]))))
-        }
+        (name @ ("min" | "max"), _) if value.form().is_ordered() => Some(extreme(cx, value, name == "min", collect)),
         ("bool_and" | "every", _) => Some(Value::boolean(collect(cx, bool_and(value.expr)))),
         ("bool_or", _) => Some(Value::boolean(collect(cx, bool_or(value.expr)))),
-        // PostgreSQL rounds a sum of `real` values after each addition.
-        ("sum", false) if value.codec.ty != TypeId::FLOAT4 => sum(cx, &value, collect),
+        ("sum", false) if value.codec.ty == TypeId::FLOAT4 => {
+            let sum = sum(cx, &value, collect)?;
+            apply(cx, "float4", vec![sum])
+        }
+        ("sum", false) => sum(cx, &value, collect),
         ("avg", false) => {
             let (sum, count) = (sum(cx, &value, collect)?, Value::bigint(collect(cx, count(value.expr))));
             quotient(cx, sum, &count)
         }
         _ => None,
     }
+}
+
+fn extreme(cx: &mut Context<'_>, value: Value, is_min: bool, collect: &mut Collect<'_>) -> Value {
+    let expr = collect(cx, if is_min { &MIN } else { &MAX }.call(vec![value.expr.clone()]));
+    let scale = value.scale.map(|scale| collect(cx, first_value(scale, vec![value.expr.sort(is_min, false)])));
+    Value { expr, scale, codec: value.codec }
 }
 
 fn sum(cx: &mut Context<'_>, value: &Value, collect: &mut Collect<'_>) -> Option<Value> {
@@ -166,20 +171,40 @@ fn sum(cx: &mut Context<'_>, value: &Value, collect: &mut Collect<'_>) -> Option
 }
 
 fn quotient(cx: &Context<'_>, sum: Value, count: &Value) -> Option<Value> {
-    let (name, count, sum) = match sum.codec.ty {
-        TypeId::FLOAT8 => ("float8div", Value { expr: count.cast(sum.form()), ..sum.clone() }, sum),
-        TypeId::INT8 => ("numeric_div", decimal::from_integer(count), decimal::from_integer(&sum)),
-        _ => ("numeric_div", decimal::from_integer(count), sum),
-    };
-    let (ty, ids) = (sum.codec.ty, [ColumnId(0), ColumnId(1)]);
-    let call = built_in(name, ids.map(|id| algebra::Expr::column(id, ty)).into())?;
-    let columns = ids.into_iter().zip([sum, count]).collect();
+    match sum.codec.ty {
+        TypeId::FLOAT8 => apply(cx, "float8div", vec![sum.clone(), Value { expr: count.cast(sum.form()), ..sum }]),
+        TypeId::INT8 => quotient(cx, decimal::from_integer(&sum), count),
+        _ => apply(cx, "numeric_div", vec![sum, decimal::from_integer(count)]),
+    }
+}
+
+/// Calls a built-in function on lowered values.
+fn apply(cx: &Context<'_>, name: &str, values: Vec<Value>) -> Option<Value> {
+    let ids = || (0..).map(ColumnId);
+    let call =
+        built_in(name, ids().zip(&values).map(|(id, value)| algebra::Expr::column(id, value.codec.ty)).collect())?;
+    let (ty, columns) = (call.function.result, ids().zip(values).collect());
     Scope::new(&columns, &cx.functions).value(&algebra::Expr::new(ExprKind::Call(call), ty, Default::default()))
 }
 
-/// Returns a call of a function that its name and its number of arguments identify.
-pub(super) fn built_in(name: &str, arguments: Vec<algebra::Expr>) -> Option<FunctionCall> {
-    let function =
-        catalog::functions_named(name).iter().find(|function| function.arguments.len() == arguments.len())?;
-    Some(FunctionCall::new(function, arguments))
+/// Returns a call of a built-in aggregate without any clause.
+pub(super) fn plain_call(name: &str, arguments: Vec<algebra::Expr>) -> Option<AggregateCall> {
+    let (call, (direct_arguments, order_by, sort_values)) = (built_in(name, arguments)?, Default::default());
+    Some(AggregateCall {
+        ty: call.function.result.into(),
+        call,
+        direct_arguments,
+        distinct: false,
+        order_by,
+        sort_values,
+        filter: None,
+    })
+}
+
+fn built_in(name: &str, arguments: Vec<algebra::Expr>) -> Option<FunctionCall> {
+    let types: Vec<TypeId> = arguments.iter().map(|argument| argument.ty.id).collect();
+    Some(FunctionCall::new(
+        catalog::functions_named(name).iter().find(|function| function.arguments == types)?,
+        arguments,
+    ))
 }

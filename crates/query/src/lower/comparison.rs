@@ -4,6 +4,7 @@
 //! comparison can prune fragments and bound an index.
 
 use super::codec::{DisplayScale, Form};
+use super::decimal;
 use super::expr::Scope;
 use super::function::Output;
 use super::value::Value;
@@ -34,8 +35,11 @@ pub(super) fn operator(call: &FunctionCall) -> Option<Operator> {
 
 /// Returns expressions that Arrow compares as the call compares its arguments.
 pub(super) fn operands(scope: Scope<'_>, call: &FunctionCall) -> Option<(Expr, Expr)> {
-    operator(call)?;
+    let operator = operator(call)?;
     let [a, b] = call.arguments.as_slice() else { return None };
+    if let Some(integers) = as_integers(scope, a, b) {
+        return Some(integers);
+    }
     let (left, right) = (scope.value(a)?, scope.value(b)?);
     let converted = |constant: &algebra::Expr, other| literal(scope, constant.as_constant()?, constant.ty.id, other);
     if let Some(constant) = converted(b, &left) {
@@ -44,12 +48,35 @@ pub(super) fn operands(scope: Scope<'_>, call: &FunctionCall) -> Option<(Expr, E
     if let Some(constant) = converted(a, &right) {
         return Some((constant, right.expr));
     }
+    let may_join = a.as_constant().or(b.as_constant()).is_none() && operator == Operator::Eq;
+    let widened = |own: &algebra::Expr, other: &algebra::Expr| {
+        is_widening(own.ty.id, other.ty.id).then(|| scope.value(&cast_call(own.clone(), other.ty.id)?))?
+    };
+    let (left, right) = (widened(a, b).unwrap_or(left), widened(b, a).unwrap_or(right));
     if let Some(form) = common_form(left.form(), right.form()) {
-        return Some((left.cast(&form), right.cast(&form)));
+        let operands = [left, right].map(|value| Value::new(value.cast(&form), value.codec.ty, form.clone()));
+        // A join passes its keys to the other input as a list, which distinguishes 0 from -0.
+        return Some(operands.map(|value| if may_join { value.key(scope.functions) } else { value.expr }).into());
     }
     // Keys cost more than one comparison of the values, but a join can hash them.
-    let may_join = call.comparison() == Some("=") && a.as_constant().or(b.as_constant()).is_none();
-    may_join.then(|| (left.convert(Output::Key, scope.functions), right.convert(Output::Key, scope.functions)))
+    (may_join && left.codec.ty == right.codec.ty)
+        .then(|| [left, right].map(|value| value.convert(Output::Key, scope.functions)).into())
+}
+
+/// Compares an integer with a `numeric` constant without a fraction as integers.
+fn as_integers(scope: Scope<'_>, converted: &algebra::Expr, constant: &algebra::Expr) -> Option<(Expr, Expr)> {
+    let (ExprKind::Call(call), Datum::Numeric(number)) = (&converted.kind, constant.as_constant()?) else {
+        return None;
+    };
+    decimal::INTEGER_CASTS.contains(&call.function.implementation).then_some(())?;
+    let integer = number.to_i64().ok().filter(|integer| number.compare(&(*integer).into()).is_eq())?;
+    let value = scope.value(&call.arguments[0])?;
+    literal(scope, &integer.into(), TypeId::INT8, &value).map(|constant| (value.expr, constant))
+}
+
+/// Returns true if SQL compares the two types by converting the first to the second.
+fn is_widening(from: TypeId, to: TypeId) -> bool {
+    matches!((from, to), (TypeId::DATE, TypeId::TIMESTAMP) | (TypeId::DATE | TypeId::TIMESTAMP, TypeId::TIMESTAMPTZ))
 }
 
 fn common_form(left: &Form, right: &Form) -> Option<Form> {
@@ -75,9 +102,7 @@ fn literal(scope: Scope<'_>, value: &Datum, ty: TypeId, other: &Value) -> Option
         (T::INT2 | T::INT4 | T::INT8, _, Form::Stored(stored)) => {
             datums::from_stored(datums::equal_stored(value, stored)?, stored).ok()?
         }
-        (T::DATE, T::TIMESTAMP | T::TIMESTAMPTZ, _) | (T::TIMESTAMP, T::TIMESTAMPTZ, _) => {
-            cast(scope, value, ty, target)?
-        }
+        _ if is_widening(ty, target) => cast(scope, value, ty, target)?,
         (T::TIMESTAMP, T::DATE, _) | (T::FLOAT8, T::FLOAT4, _) => {
             cast(scope, value, ty, target).filter(|narrowed| narrowed.equals(value).unwrap_or(false))?
         }
@@ -87,10 +112,13 @@ fn literal(scope: Scope<'_>, value: &Datum, ty: TypeId, other: &Value) -> Option
 }
 
 fn cast(scope: Scope<'_>, value: &Datum, from: TypeId, to: TypeId) -> Option<Datum> {
-    let CastMethod::Function(function) = catalog::cast(from, to)?.method else { return None };
-    let call = FunctionCall::new(function, vec![algebra::Expr::constant(value.clone(), from)]);
-    let expr = algebra::Expr::new(ExprKind::Call(call), to, Default::default());
+    let expr = cast_call(algebra::Expr::constant(value.clone(), from), to)?;
     eval::evaluate_rows(&expr, Vec::new(), 1, &*scope.functions.environment).ok()?.pop()
+}
+
+fn cast_call(value: algebra::Expr, to: TypeId) -> Option<algebra::Expr> {
+    let CastMethod::Function(function) = catalog::cast(value.ty.id, to)?.method else { return None };
+    Some(algebra::Expr::new(ExprKind::Call(FunctionCall::new(function, vec![value])), to, Default::default()))
 }
 
 /// Lowers `= ANY` or, if `negated`, `<> ALL` over a constant array.
@@ -99,9 +127,13 @@ pub(super) fn in_list(scope: Scope<'_>, call: &FunctionCall, negated: bool) -> O
     let Datum::Array(array) = call.arguments[1].as_constant()? else { return None };
     // DataFusion's lists distinguish 0 from -0.
     let value = scope.value(&call.arguments[0]).filter(|value| !value.form().arrow().is_floating())?;
-    let items = array.elements().iter().map(|item| literal(scope, item, call.argument_types[1], &value));
-    let items = items.collect::<Option<Vec<_>>>()?;
-    Some(if items.is_empty() { lit(negated) } else { value.expr.in_list(items, negated) })
+    let list = |value: &Value| {
+        let items = array.elements().iter().map(|item| literal(scope, item, call.argument_types[1], value));
+        let items = items.collect::<Option<Vec<_>>>()?;
+        Some(if items.is_empty() { lit(negated) } else { value.expr.clone().in_list(items, negated) })
+    };
+    let as_bigint = || Value::bigint(value.cast(&Form::Stored(SqlType::Int8)));
+    list(&value).or_else(|| list(&value.form().arrow().is_integer().then(as_bigint)?))
 }
 
 /// Lowers `(a, b) < (x, y)` as `a < x OR (a = x AND b < y)`.

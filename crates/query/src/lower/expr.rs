@@ -12,6 +12,7 @@ use crate::read::checked_arithmetic;
 use atoll_model::SqlType;
 use atoll_sql::algebra::{self, ColumnId, Conversion, ExprKind, FunctionCall, Test};
 use atoll_sql::catalog::TypeId;
+use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::logical_expr::{Expr, Operator, binary_expr, lit, not};
 use std::collections::HashMap;
@@ -20,6 +21,8 @@ use std::collections::HashMap;
 /// is not linear in either.
 const MAX_DEPTH: usize = 16;
 const MAX_NODES: usize = 2048;
+/// Maximum size of a literal. DataFusion repeats it for each row of a batch, without a bound on the total.
+const MAX_LITERAL_BYTES: usize = 16 << 10;
 
 /// The columns that an expression can read.
 #[derive(Clone, Copy)]
@@ -41,7 +44,7 @@ impl<'a> Scope<'a> {
     pub fn value(self, expr: &algebra::Expr) -> Option<Value> {
         match &expr.kind {
             ExprKind::Column(column) => self.columns.get(column).cloned(),
-            ExprKind::Constant(value) => Value::constant(value, &expr.ty),
+            ExprKind::Constant(value) if value.memory_size() <= MAX_LITERAL_BYTES => Value::constant(value, &expr.ty),
             _ if expr.is_volatile() => self.by_rows(expr),
             _ => self.nested().and_then(|scope| scope.native(expr)).filter(is_small).or_else(|| self.by_rows(expr)),
         }
@@ -143,9 +146,14 @@ impl<'a> Scope<'a> {
         let name = call.function.implementation;
         let form = Codec::of(&ty.into())?.form;
         match (name, call.arguments.as_slice()) {
-            ("int2_numeric" | "int4_numeric" | "int8_numeric", [only]) => {
-                Some(decimal::from_integer(&self.value(only)?))
+            ("int2um" | "int4um" | "int8um" | "numeric_uminus", [only]) => self.value(only).and_then(negative),
+            ("int2abs" | "int4abs" | "int8abs" | "numeric_abs", [only]) => {
+                let value = self.value(only)?;
+                let is_negative = value.expr.clone().lt(zero(&value)?);
+                let expr = value::case(&[is_negative], [negative(value.clone())?.expr, value.expr]);
+                Some(Value { expr, ..value })
             }
+            (_, [only]) if decimal::INTEGER_CASTS.contains(&name) => Some(decimal::from_integer(&self.value(only)?)),
             ("i2toi4" | "int28" | "int48" | "i2tod" | "i4tod" | "i8tod" | "ftod", [only]) => {
                 Some(Value::new(self.value(only)?.cast(&form), ty, form))
             }
@@ -166,6 +174,19 @@ impl<'a> Scope<'a> {
             _ => None,
         }
     }
+}
+
+fn zero(value: &Value) -> Option<Expr> {
+    ScalarValue::new_zero(&value.form().arrow()).ok().filter(|_| value.form().is_ordered()).map(lit)
+}
+
+/// Changes the sign of an integer or a decimal.
+fn negative(value: Value) -> Option<Value> {
+    let expr = match value.form() {
+        Form::Decimal(..) => -value.expr,
+        _ => checked_arithmetic(zero(&value)?, Operator::Minus, value.expr),
+    };
+    Some(Value { expr, ..value })
 }
 
 /// Returns the operator of a function such as `int48pl` or `numeric_add`.

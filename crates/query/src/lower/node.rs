@@ -9,7 +9,7 @@ use super::value::Value;
 use atoll_sql::algebra::{self, ColumnId};
 use datafusion::common::{Column, JoinConstraint, JoinType, NullEquality};
 use datafusion::logical_expr::{Expr, Filter, Join, LogicalPlan, Projection, Sort, SortExpr};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -35,6 +35,11 @@ impl Node {
     /// Returns true if the node has all columns that an expression reads.
     pub fn covers(&self, expr: &algebra::Expr) -> bool {
         !expr.reads(|column| !self.columns.contains_key(&column))
+    }
+
+    /// Returns the columns in an order that is the same for each execution.
+    pub fn ordered_columns(&self) -> impl Iterator<Item = (ColumnId, Value)> + use<> {
+        self.columns.clone().into_iter().collect::<BTreeMap<_, _>>().into_iter()
     }
 
     /// Adds a projection. `build` receives a function that turns an expression into a column of it.
@@ -79,7 +84,7 @@ impl Node {
         let scope = Scope::new(&columns, &cx.functions);
         let filter = if on.is_empty() { None } else { Some(scope.condition(&algebra::Expr::conjunction(on))?) };
         self.plan = Arc::new(LogicalPlan::Join(join(self.plan.clone(), kind, right.plan, filter)?));
-        if !matches!(kind, JoinType::LeftSemi | JoinType::LeftAnti) {
+        if !matches!(kind, JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark) {
             self.columns = columns;
         }
         Some(())

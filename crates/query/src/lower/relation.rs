@@ -145,15 +145,33 @@ fn limit(cx: &Context<'_>, node: Node, limit: &algebra::Limit) -> Option<Node> {
 }
 
 fn set_operation(cx: &mut Context<'_>, operation: &SetOperation) -> Option<Node> {
-    (operation.operator == SetOperator::Union).then_some(())?;
+    (operation.operator == SetOperator::Union || !operation.all).then_some(())?;
     let mut inputs = Vec::new();
     for input in [&operation.left, &operation.right] {
         // Programs expect UNION ALL to return sorted inputs one after the other, which only the row evaluator does.
         let node = closed(cx, input).filter(|node| node.order.is_empty() || !operation.all)?;
         inputs.push(rename(node, input, &operation.columns)?);
     }
+    if operation.operator != SetOperator::Union {
+        return intersect_or_except(cx, inputs, operation);
+    }
     let node = union(cx, inputs, &operation.columns)?;
     if operation.all { Some(node) } else { aggregate::distinct(cx, node, &operation.columns) }
+}
+
+/// Groups the rows of both inputs, and keeps a group depending on the inputs that its rows come from.
+fn intersect_or_except(cx: &mut Context<'_>, mut inputs: Vec<Node>, operation: &SetOperation) -> Option<Node> {
+    let [is_left, any_left, all_left] = [(); 3].map(|()| cx.new_column());
+    for (input, side) in inputs.iter_mut().zip([true, false]) {
+        input.define(cx, vec![(is_left, Value::boolean(lit(side)))])?;
+    }
+    let node = union(cx, inputs, &[operation.columns.as_slice(), &[is_left]].concat())?;
+    let keys = operation.columns.iter().map(|id| (*id, node.columns[id].clone())).collect();
+    let call = |name| aggregate::plain_call(name, vec![algebra::Expr::column(is_left, TypeId::BOOL)]);
+    let mut node =
+        aggregate::group(cx, node, keys, &[(any_left, call("bool_or")?), (all_left, call("bool_and")?)], Vec::new())?;
+    let [any, all] = [any_left, all_left].map(|id| node.columns[&id].expr.clone());
+    node.filter(if operation.operator == SetOperator::Intersect { any.and(!all) } else { all }).map(|()| node)
 }
 
 /// Returns the rows of all nodes, each of which has the given columns.

@@ -1,7 +1,7 @@
 //! Turns subqueries into joins.
 //!
-//! A subquery that decides whether a row is kept becomes a semijoin or an antijoin. Any other is grouped by the values
-//! that its conditions equate with the enclosing query, and then joined on them.
+//! A subquery that decides whether a row is kept becomes a semijoin or an antijoin. Any other test becomes a mark
+//! join. A value is grouped by the columns that its conditions equate with the enclosing query, and joined on them.
 //!
 //! Invariant: the join for a value returns each row of the enclosing query exactly once.
 
@@ -11,7 +11,7 @@ use super::value::{Value, case};
 use super::{aggregate, relation};
 use crate::read::external;
 use atoll_sql::algebra::{self, AggregateCall, ColumnId, ExprKind, Relation, Subquery, SubqueryKind, Test};
-use atoll_sql::catalog::TypeId;
+
 use datafusion::arrow::array::AsArray;
 use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::JoinType;
@@ -49,6 +49,7 @@ pub(super) fn semijoin(cx: &mut Context<'_>, node: &mut Node, condition: &algebr
         let on = if rows.correlation.is_empty() { vec![test] } else { vec![] };
         return node.join(cx, kind, rows, on);
     }
+    let rows = extremes(cx, &rows, subquery).unwrap_or(rows);
     let (lowered, is_nullable) = lower_test(cx, node, &rows, &test)?;
     match lowered {
         _ if kind == JoinType::LeftSemi || !is_nullable => node.join(cx, kind, rows, vec![test]),
@@ -61,6 +62,22 @@ pub(super) fn semijoin(cx: &mut Context<'_>, node: &mut Node, condition: &algebr
         }
         _ => node.join(cx, kind, rows, vec![test.test(Test::False).negated()]),
     }
+}
+
+/// Reduces the rows for `x < ANY (…)` and the like to those that can decide: the least or greatest value, and NULL.
+fn extremes(cx: &mut Context<'_>, rows: &Node, subquery: &Subquery) -> Option<Node> {
+    let ExprKind::Call(call) = &subquery.value.kind else { return None };
+    let operator = call.comparison().filter(|operator| *operator != "=" && rows.correlation.is_empty())?;
+    let (inner, column) = (&call.arguments[1], call.arguments[1].as_column()?);
+    let name = if operator.starts_with('<') == (subquery.kind == SubqueryKind::Any) { "max" } else { "min" };
+    let is_null = vec![(cx.new_column(), Value::boolean(rows.columns.get(&column)?.expr.clone().is_null()))];
+    aggregate::group(
+        cx,
+        rows.clone(),
+        is_null,
+        &[(column, aggregate::plain_call(name, vec![inner.clone()])?)],
+        Vec::new(),
+    )
 }
 
 /// Returns the relation of a subquery, without a LIMIT that makes no difference to EXISTS.
@@ -149,29 +166,36 @@ fn lower(cx: &mut Context<'_>, node: &mut Node, subquery: &Subquery, is_conditio
         // Without correlation, the row evaluator stops at the first row.
         (SubqueryKind::Exists, _) if subquery.correlated => {
             let rows = relation::lower(cx, rows_of(cx, subquery))?;
-            Some(Value::boolean(join_count(cx, node, rows, Vec::new())?.gt(lit(0_i64))))
+            join_exists(cx, node, rows)
         }
         (SubqueryKind::Any, _) => {
-            let mut rows = relation::lower(cx, &subquery.relation)?;
+            let rows = relation::lower(cx, &subquery.relation)?;
+            let mut rows = extremes(cx, &rows, subquery).unwrap_or(rows);
             (is_condition || !lower_test(cx, node, &rows, &subquery.value)?.1).then_some(())?;
             rows.correlation.extend(subquery.value.conjuncts().into_iter().cloned());
-            Some(Value::boolean(join_count(cx, node, rows, Vec::new())?.gt(lit(0_i64))))
+            join_exists(cx, node, rows)
         }
         _ => None,
     }
 }
 
+/// Returns for each row of a node whether it has a correlated row.
+fn join_exists(cx: &mut Context<'_>, node: &mut Node, mut rows: Node) -> Option<Value> {
+    // The join's extra column takes the table name of the right input, unless that has none.
+    let mut renamed = Vec::new();
+    rows.columns =
+        rows.ordered_columns().map(|(id, value)| (id, value.map(|own| node::name(cx, own, &mut renamed)))).collect();
+    rows.plan = Arc::new(node::project(rows.plan, renamed)?);
+    let mut outputs: Vec<Expr> = node.plan.schema().columns().into_iter().map(Expr::Column).collect();
+    (!rows.correlation.is_empty()).then(|| node.join(cx, JoinType::LeftMark, rows, Vec::new()))??;
+    let exists = node::name(cx, Expr::Column(node.plan.schema().columns().pop()?), &mut outputs);
+    node.plan = Arc::new(node::project(node.plan.clone(), outputs)?);
+    Some(Value::boolean(exists))
+}
+
 /// Gives each row of a node the number of its correlated rows, and the `carried` values of one of them.
 fn join_count(cx: &mut Context<'_>, node: &mut Node, rows: Node, carried: Vec<(ColumnId, Value)>) -> Option<Expr> {
-    let call = AggregateCall {
-        call: aggregate::built_in("count", Vec::new())?,
-        direct_arguments: Vec::new(),
-        ty: TypeId::INT8.into(),
-        distinct: false,
-        order_by: Vec::new(),
-        sort_values: Vec::new(),
-        filter: None,
-    };
+    let call = aggregate::plain_call("count", Vec::new())?;
     let column = cx.new_column();
     join_groups(cx, node, rows, &[(column, call)], carried)?;
     Some(node.columns.get(&column)?.expr.clone())

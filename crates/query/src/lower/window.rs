@@ -1,15 +1,17 @@
-//! Lowers ranking functions, `lag`, `lead`, and aggregates whose frames begin with the partition.
+//! Lowers window functions whose frames have no exclusion and count their offsets in rows.
 //!
-//! Invariant: no lowered frame ever loses a row, so no result depends on subtracting one from an aggregate.
+//! Invariant: a row that leaves a frame is subtracted from an aggregate only where that is exact.
 
 use super::context::Context;
 use super::node::{self, Node, built};
 use super::value::Value;
 use super::{aggregate, relation};
 use atoll_sql::algebra::{self, FrameBound, FrameExclusion, FrameUnit, WindowCall};
+use atoll_sql::catalog::TypeId;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::functions_window::lead_lag::{lag_udwf, lead_udwf};
+use datafusion::functions_window::nth_value::{first_value_udwf, last_value_udwf};
 use datafusion::functions_window::rank::{dense_rank_udwf, rank_udwf};
 use datafusion::functions_window::row_number::row_number_udwf;
 use datafusion::logical_expr::expr::WindowFunction;
@@ -64,29 +66,42 @@ pub(super) fn first_rows(cx: &mut Context<'_>, mut node: Node, partition: Vec<Ex
 }
 
 fn lower_call(cx: &mut Context<'_>, node: &mut Node, call: &WindowCall, calls: &mut Calls) -> Option<Value> {
-    let frame = frame(call, node, &calls.order)?;
-    let ranking =
-        match (call.call.function.name, call.call.arguments.as_slice()) {
-            ("row_number", _) => row_number_udwf(),
-            ("rank", _) if !calls.order.is_empty() => rank_udwf(),
-            ("dense_rank", _) if !calls.order.is_empty() => dense_rank_udwf(),
-            (name @ ("lag" | "lead"), [value, distance @ ..]) if distance.len() <= 1 => {
-                let distance = distance.first().map_or(Some(1), |distance| cx.count(distance))?;
-                let function = if name == "lag" { lag_udwf() } else { lead_udwf() };
-                let shifted = |expr| WindowFunction::new(function.clone(), vec![expr, lit(distance)]);
-                return Some(relation::value(cx, node, value)?.map(|expr| calls.add(cx, shifted(expr), frame.clone())));
-            }
-            _ => {
-                return aggregate::lower_call(cx, node, &call.call, false, call.filter.as_ref(), &mut |cx, call| {
-                    match call {
-                        Expr::AggregateFunction(call) => {
-                            calls.add(cx, WindowFunction::new(call.func, call.params.args), frame.clone())
-                        }
-                        other => other,
-                    }
-                });
-            }
-        };
+    let frame = frame(cx, call, node, &calls.order)?;
+    let ranking = match (call.call.function.name, call.call.arguments.as_slice()) {
+        ("row_number", _) => row_number_udwf(),
+        ("rank", _) if !calls.order.is_empty() => rank_udwf(),
+        ("dense_rank", _) if !calls.order.is_empty() => dense_rank_udwf(),
+        (name @ ("lag" | "lead"), [value, distance @ ..]) if distance.len() <= 1 => {
+            let distance = distance.first().map_or(Some(1), |distance| cx.count(distance))?;
+            let function = if name == "lag" { lag_udwf() } else { lead_udwf() };
+            let shifted = |expr| WindowFunction::new(function.clone(), vec![expr, lit(distance)]);
+            return Some(relation::value(cx, node, value)?.map(|expr| calls.add(cx, shifted(expr), frame.clone())));
+        }
+        (name @ ("first_value" | "last_value"), [value]) => {
+            let function = if name == "first_value" { first_value_udwf() } else { last_value_udwf() };
+            let of_frame = |expr| WindowFunction::new(function.clone(), vec![expr]);
+            return Some(relation::value(cx, node, value)?.map(|expr| calls.add(cx, of_frame(expr), frame.clone())));
+        }
+        _ if !frame.start_bound.is_unbounded()
+            && matches!(call.ty.id, TypeId::BOOL | TypeId::FLOAT4 | TypeId::FLOAT8) =>
+        {
+            return None;
+        }
+        _ => {
+            let mut has_window_form = true;
+            let collect: &mut aggregate::Collect<'_> = &mut |cx, call| match call {
+                Expr::AggregateFunction(call) if call.params.order_by.is_empty() => {
+                    calls.add(cx, WindowFunction::new(call.func, call.params.args), frame.clone())
+                }
+                other => {
+                    has_window_form = false;
+                    other
+                }
+            };
+            return aggregate::lower_call(cx, node, &call.call, false, call.filter.as_ref(), collect)
+                .filter(|_| has_window_form);
+        }
+    };
     Some(Value::bigint(cast(calls.add(cx, WindowFunction::new(ranking, vec![]), frame), DataType::Int64)))
 }
 
@@ -95,16 +110,36 @@ fn up_to_current_row() -> WindowFrame {
     WindowFrame::new_bounds(WindowFrameUnits::Rows, start, WindowFrameBound::CurrentRow)
 }
 
-fn frame(WindowCall { frame, .. }: &WindowCall, node: &Node, order: &[SortExpr]) -> Option<WindowFrame> {
-    (frame.start == FrameBound::UnboundedPreceding && frame.exclusion == FrameExclusion::NoOthers).then_some(())?;
-    match (&frame.end, frame.unit, order.first()) {
-        (FrameBound::CurrentRow, FrameUnit::Rows, _) => Some(up_to_current_row()),
-        (FrameBound::UnboundedFollowing, ..) | (FrameBound::CurrentRow, _, None) => Some(WindowFrame::new(None)),
-        (FrameBound::CurrentRow, _, Some(key)) => {
-            let unbounded = built(key.expr.get_type(node.plan.schema()).and_then(ScalarValue::try_from))?;
-            let start = WindowFrameBound::Preceding(unbounded);
-            Some(WindowFrame::new_bounds(WindowFrameUnits::Range, start, WindowFrameBound::CurrentRow))
+fn frame(
+    cx: &Context<'_>,
+    WindowCall { frame, .. }: &WindowCall,
+    node: &Node,
+    order: &[SortExpr],
+) -> Option<WindowFrame> {
+    (frame.exclusion == FrameExclusion::NoOthers).then_some(())?;
+    let (units, unbounded) = match order.first().filter(|_| frame.unit != FrameUnit::Rows) {
+        Some(key) => {
+            (WindowFrameUnits::Range, built(key.expr.get_type(node.plan.schema()).and_then(ScalarValue::try_from))?)
         }
-        _ => None,
-    }
+        None => (WindowFrameUnits::Rows, ScalarValue::UInt64(None)),
+    };
+    let rows = |offset: &algebra::FrameOffset| {
+        let rows = cx.count(&offset.distance).filter(|_| frame.unit == FrameUnit::Rows)?;
+        Some(ScalarValue::from(u64::from(u32::try_from(rows).ok()?)))
+    };
+    // Each of these frames contains the current row.
+    let start = match &frame.start {
+        FrameBound::UnboundedPreceding => WindowFrameBound::Preceding(unbounded.clone()),
+        FrameBound::Preceding(offset) => WindowFrameBound::Preceding(rows(offset)?),
+        FrameBound::CurrentRow => WindowFrameBound::CurrentRow,
+        _ => return None,
+    };
+    let end = match &frame.end {
+        FrameBound::UnboundedFollowing => WindowFrameBound::Following(unbounded),
+        FrameBound::Following(offset) => WindowFrameBound::Following(rows(offset)?),
+        FrameBound::CurrentRow => WindowFrameBound::CurrentRow,
+        _ => return None,
+    };
+    let all_are_peers = order.is_empty() && frame.unit != FrameUnit::Rows;
+    Some(if all_are_peers { WindowFrame::new(None) } else { WindowFrame::new_bounds(units, start, end) })
 }

@@ -1,8 +1,8 @@
 //! Query execution: from a bound logical plan to a stream of rows.
 //!
-//! A plan is *optimized* once, with its parameters unbound, and cached. For each execution it is *localized* and then
-//! planned physically. Localization replaces each table with the fragments that its predicates do not exclude, bound to
-//! the transaction. Operators that cannot be pushed down to a fragment run on this node.
+//! A plan is *optimized*, *localized* and then planned physically. Localization replaces each table with the fragments
+//! that its predicates do not exclude, bound to the transaction. Operators that cannot be pushed down to a fragment run
+//! on this node.
 //!
 //! Invariant: an optimized plan refers to no transaction or fragment, so it can be reused as long as its catalog is
 //! current.

@@ -1,4 +1,5 @@
-//! The row executor: binds a statement with `atoll_sql`, and evaluates it row by row in a transaction.
+//! The row executor: binds a statement with `atoll_sql`, and evaluates it row by row in a transaction. The batch
+//! executor computes the parts that read many rows.
 //!
 //! Invariants:
 //! - A statement's changes are buffered until it has read all its input, so its scans never see them.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a plan's privileges are checked against the catalog in which it runs.
 
-use super::bound::Bound;
+use super::bound::{Bound, Kind};
 use super::preparing::check_result_types;
 use super::routing::{self, Executor};
 use super::{SqlSession, text_rows};
@@ -59,7 +59,7 @@ impl SqlSession {
         })
     }
 
-    fn may_be_large_query(&self, plan: &RowPlan) -> bool {
+    pub(super) fn may_be_large_query(&self, plan: &RowPlan) -> bool {
         plan.may_be_large && !plan.writes() && self.settings.executor() != Executor::Rows
     }
 
@@ -158,6 +158,24 @@ impl SqlSession {
         let cx = self.run_context(txn, self.settings.statement_timeout());
         let lines = row::explain(&plan, cx, &parameters, &explain_options(&bound.statement)?).await?;
         Ok(text_rows("QUERY PLAN", lines, "EXPLAIN"))
+    }
+
+    /// Runs a query through the planner after it has run out of memory. The planner can spill some operators to disk that
+    /// have no lowering, such as a grouped `string_agg`.
+    pub(super) async fn retry_with_planner(
+        &mut self,
+        txn: &Arc<dyn Transaction>,
+        bound: &Bound,
+        prepared: &Prepared,
+        params: &[Value],
+    ) -> Result<Execution> {
+        let declared: Vec<_> = prepared.param_types.iter().cloned().map(Some).collect();
+        let planned =
+            self.bind_for(Executor::Planner, prepared.sql.clone(), bound.statement.clone(), &declared).await?;
+        check_result_types(prepared, planned.columns.iter().map(|column| &column.ty))?;
+        let bound = planned.plan.clone().downcast::<Bound>().ok().filter(|bound| matches!(bound.kind, Kind::Query));
+        let bound = bound.ok_or_else(|| Error::unsupported("the planner cannot run this query"))?;
+        self.query(txn, &bound, &planned, params.to_vec()).await
     }
 
     /// Runs a statement on the row executor after the planner has failed with `error` before it changed anything. The

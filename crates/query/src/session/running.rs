@@ -170,7 +170,14 @@ impl SqlSession {
                 }
             }
             Kind::Query | Kind::Dml => Box::pin(self.run_planned(txn, bound, prepared, params)).await,
-            Kind::Rows(plan) => Box::pin(self.run_rows(txn, plan, prepared, params)).await,
+            Kind::Rows(plan) => match Box::pin(self.run_rows(txn, plan, prepared, params)).await {
+                Err(error)
+                    if error.kind() == ErrorKind::OutOfMemory && self.may_be_large_query(plan) && !plan.has_effects =>
+                {
+                    Box::pin(self.retry_with_planner(txn, bound, prepared, params)).await.map_err(|_| error)
+                }
+                result => result,
+            },
             Kind::Explain => Box::pin(self.explain_any(txn, bound, prepared, params)).await,
             Kind::Copy => Box::pin(self.copy(txn, bound, prepared, params.to_vec())).await,
             Kind::Ddl => Box::pin(self.run_ddl(txn, bound, params.to_vec())).await,

@@ -292,6 +292,9 @@ fn number_size(number: &Numeric) -> usize {
     usize::from(mantissa < 0) + digits.max(scale + 1) + usize::from(scale > 0)
 }
 
+/// Maximum total size of the numbers with an exponent in one value.
+const MAX_EXPANDED_BYTES: usize = 32 << 20;
+
 /// Converts a parsed value. `expanded` is the total size of the numbers with an exponent so far, which can far exceed
 /// the size of the input.
 fn from_node(node: Node<'_>, expanded: &mut usize) -> Result<Jsonb> {
@@ -303,7 +306,10 @@ fn from_node(node: Node<'_>, expanded: &mut usize) -> Result<Jsonb> {
             let number = Jsonb::Number(Numeric::parse(node.text())?);
             if node.text().contains(['e', 'E']) {
                 *expanded += number.text_size();
-                check_value_size(*expanded)?;
+                if *expanded > MAX_EXPANDED_BYTES {
+                    let message = format!("numbers with an exponent expand to more than {MAX_EXPANDED_BYTES} digits");
+                    return Err(Error::new(ErrorKind::ProgramLimit, message));
+                }
             }
             Ok(number)
         }
