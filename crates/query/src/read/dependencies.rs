@@ -142,7 +142,9 @@ fn checked(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 fn of_groups(node: &Aggregate, columns: &[Option<usize>]) -> FunctionalDependencies {
     let all: Vec<usize> = (0..node.schema.fields().len()).collect();
     let grouping_sets = matches!(node.group_expr.as_slice(), [Expr::GroupingSet(_)]);
-    if grouping_sets || columns.is_empty() {
+    // A key that is repeated has only one output column.
+    let has_repeated_key = columns.len() + node.aggr_expr.len() > all.len();
+    if grouping_sets || has_repeated_key || columns.is_empty() {
         return FunctionalDependencies::empty();
     }
     let mut found: Vec<FunctionalDependence> = vec![];
