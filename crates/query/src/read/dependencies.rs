@@ -1,12 +1,13 @@
 //! What the optimizer may conclude from keys: nothing that is not so.
 //!
-//! DataFusion derives for each node which columns determine which others, and drops sort keys, grouping columns and DISTINCT on
-//! that ground. Its rule for GROUP BY is wrong: where the input is a join (or an UNNEST, or a recursion), a key of one side is
-//! said to determine every column of the result. `SELECT … FROM (SELECT k FROM t GROUP BY k) s JOIN u … GROUP BY s.k, u.id ORDER BY
-//! s.k, u.id` lost its second sort key.
+//! DataFusion derives for each node which columns determine which others, and drops sort keys, grouping columns and
+//! DISTINCT on that ground. Its rule for GROUP BY is wrong: where the input is a join (or an UNNEST, or a recursion), a
+//! key of one side is said to determine every column of the result. `SELECT … FROM (SELECT k FROM t GROUP BY k) s JOIN
+//! u … GROUP BY s.k, u.id ORDER BY s.k, u.id` lost its second sort key.
 //!
-//! Invariant: no rule of the optimizer sees a dependency ([`Forget`]), and a statement whose planning has used a wrong one is
-//! refused ([`check`]). Tables therefore declare no keys; `pg::rewrite` gives GROUP BY the columns that a primary key implies.
+//! Invariant: no rule of the optimizer sees a dependency ([`Forget`]), and a statement whose planning has used a wrong
+//! one is refused ([`check`]). Tables therefore declare no keys; `pg::rewrite` gives GROUP BY the columns that a
+//! primary key implies.
 
 use super::error::external;
 use atoll_model::Error;

@@ -113,8 +113,8 @@ impl SqlSession {
         })
     }
 
-    /// Binds the query or change within EXPLAIN or COPY, and checks its privileges. Returns `None` if that is left to the
-    /// planner.
+    /// Binds the query or change within EXPLAIN or COPY, and checks its privileges. Returns `None` if that is left to
+    /// the planner.
     fn bind_inner(&self, txn: &dyn Transaction, prepared: &Prepared) -> Result<Option<Arc<RowPlan>>> {
         let (catalog, identity) = (txn.catalog(), self.identity());
         let bind = |text: String| RowPlan::bind(&text, &self.engine.definitions(&catalog), identity, &[]).ok();
@@ -160,8 +160,8 @@ impl SqlSession {
         Ok(text_rows("QUERY PLAN", lines, "EXPLAIN"))
     }
 
-    /// Runs a query through the planner after it has run out of memory. The planner can spill some operators to disk that
-    /// have no lowering, such as a grouped `string_agg`.
+    /// Runs a query through the planner after it has run out of memory. The planner can spill some operators to disk
+    /// that have no lowering, such as a grouped `string_agg`.
     pub(super) async fn retry_with_planner(
         &mut self,
         txn: &Arc<dyn Transaction>,
