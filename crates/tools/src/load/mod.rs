@@ -365,7 +365,8 @@ async fn load_file(
         ));
         if untried > 0 {
             term::eprint_line(format_args!(
-                "{untried} rows of the same batches were not tried; they are in the reject file"
+                "{untried} rows of the same batches were not tried; they are in the reject file, \
+                 and resuming loads them too"
             ));
         }
     }
