@@ -11,7 +11,7 @@ use crate::pg::parse::Statement;
 use crate::pg::rewrite::names;
 use crate::privileges::{Identity, PrivilegeCheckCache};
 use crate::read;
-use crate::row::RowPlan;
+use crate::row::{Rejection, RowPlan};
 use crate::syntax;
 use atoll_model::{Catalog, Error, Result, SqlType};
 use atoll_ports::session::ResultColumn;
@@ -45,8 +45,8 @@ pub(crate) struct Bound {
     pub(super) optimized_query: Mutex<Option<Arc<OptimizedQuery>>>,
     /// The memoized policy for caching this statement's results.
     pub(super) cache_policy: CachePolicyMemo,
-    /// The row executor's plan for a statement that the planner runs.
-    pub(super) alternative: Option<Arc<RowPlan>>,
+    /// For a statement that the planner runs: the row executor's plan, or the reason why it has none.
+    pub(super) alternative: Option<Result<Arc<RowPlan>, Rejection>>,
 }
 
 /// The execution path of a statement.
@@ -105,7 +105,7 @@ impl Bound {
         Bound { has_locking_clause, ..Bound::new(statement, Kind::Rows(plan), param_types, identity) }
     }
 
-    pub(super) fn with_alternative(self, plan: Arc<RowPlan>) -> Bound {
+    pub(super) fn with_alternative(self, plan: Result<Arc<RowPlan>, Rejection>) -> Bound {
         Bound { alternative: Some(plan), ..self }
     }
 

@@ -67,7 +67,7 @@ impl Router<'_> {
                 Ok(for_rows(plan))
             }
             (Ok(plan), _) => match self.planner.bind(statement.clone(), declared).await {
-                Ok((bound, columns)) => Ok((bound.with_alternative(plan), columns)),
+                Ok((bound, columns)) => Ok((bound.with_alternative(Ok(plan)), columns)),
                 Err(error) if error.kind() == ErrorKind::QueryCanceled => Err(error),
                 Err(_) => Ok(for_rows(plan)),
             },
@@ -75,7 +75,7 @@ impl Router<'_> {
                 Err(error) if is_better(&rejection, &error) || matches!(ast, Ast::Merge(_)) => {
                     Err(self.locate(rejection.error))
                 }
-                result => result,
+                result => result.map(|(bound, columns)| (bound.with_alternative(Err(rejection)), columns)),
             },
         }
     }
@@ -120,12 +120,13 @@ fn is_query_or_change(ast: &Ast) -> bool {
 
 /// Returns true if the error of the row executor's binder, which is PostgreSQL's, describes the fault better than the
 /// planner's.
-fn is_better(rejection: &Rejection, planner_error: &Error) -> bool {
+pub(super) fn is_better(rejection: &Rejection, planner_error: &Error) -> bool {
     use ErrorKind::{QueryCanceled, Syntax, UndefinedFunction, UndefinedObject};
     let kind = rejection.error.kind();
     // These can stem from a function, a type or a spelling that only the planner has.
-    let may_be_planner_feature =
-        matches!(kind, UndefinedFunction | UndefinedObject | Syntax) && kind != planner_error.kind();
+    let may_be_planner_feature = matches!(kind, UndefinedFunction | UndefinedObject | Syntax)
+        && kind != planner_error.kind()
+        && !rejection.error.message().starts_with("operator does not exist");
     rejection.is_conclusive
         && !may_be_planner_feature
         && planner_error.kind() != QueryCanceled

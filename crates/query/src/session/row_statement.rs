@@ -188,8 +188,14 @@ impl SqlSession {
         params: &[Value],
         error: Error,
     ) -> Result<Execution> {
-        let Some(mut plan) = bound.alternative.clone().filter(|_| routing::may_be_planner_limit(&error)) else {
-            return Err(error);
+        let mut plan = match bound.alternative.as_ref().filter(|_| routing::may_be_planner_limit(&error)) {
+            Some(Ok(plan)) => plan.clone(),
+            Some(Err(rejection))
+                if error.kind() != ErrorKind::NumericOutOfRange && routing::is_better(rejection, &error) =>
+            {
+                return Err(rejection.error.clone().without_position());
+            }
+            _ => return Err(error),
         };
         let catalog = txn.catalog();
         if !plan.is_valid_for(&catalog, self.identity()) {
