@@ -185,6 +185,10 @@ fn join_exists(cx: &mut Context<'_>, node: &mut Node, mut rows: Node) -> Option<
     let mut renamed = Vec::new();
     rows.columns =
         rows.ordered_columns().map(|(id, value)| (id, value.map(|own| node::name(cx, own, &mut renamed)))).collect();
+    // DataFusion's projection pruning keeps the first column of the right input, and panics if there is none.
+    if renamed.is_empty() {
+        node::name(cx, lit(true), &mut renamed);
+    }
     rows.plan = Arc::new(node::project(rows.plan, renamed)?);
     let mut outputs: Vec<Expr> = node.plan.schema().columns().into_iter().map(Expr::Column).collect();
     (!rows.correlation.is_empty()).then(|| node.join(cx, JoinType::LeftMark, rows, Vec::new()))??;
