@@ -64,6 +64,11 @@ enum VerifyError {
 
 /// Runs the subcommand.
 pub async fn run(args: VerifyArgs) -> ExitCode {
+    // `atoll sql` and `atoll status` accept a URL in this position. The message omits it, because of its password.
+    if args.tables.iter().any(|name| name.starts_with("postgres://") || name.starts_with("postgresql://")) {
+        term::eprint_error("expected a table name but found a URL; use --url to choose the server");
+        return VerifyExit::Rejected.into();
+    }
     let client = match Target::parse(&args.url) {
         Err(error) => Err(error),
         Ok(target) => target.connect().await,

@@ -11,6 +11,15 @@ fn verify(atoll: &Atoll, arguments: &[&str]) -> Output {
 }
 
 #[test]
+fn rejects_url_in_place_of_table_without_printing_it() {
+    let atoll = Atoll::start();
+    let output = verify(&atoll, &[&format!("postgres://atoll:secret@{}/atoll", atoll.address())]);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
+    assert!(stderr.contains("--url") && !stderr.contains("secret"), "{stderr}");
+}
+
+#[test]
 fn detects_changes_made_outside_atoll() {
     let (mut atoll, hongkong) = (Atoll::start(), PostgreSql::start());
     let mut client = connect(&atoll);
