@@ -18,6 +18,7 @@ pub mod members;
 pub mod network;
 pub mod objects;
 pub mod pgbouncer;
+mod ports;
 pub mod proxy;
 pub mod redis;
 pub mod rng;

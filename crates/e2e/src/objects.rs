@@ -36,8 +36,12 @@ impl Bucket {
         let mut command = Command::new(program);
         command.args(["server", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-filer", "-s3", "-s3.port.iceberg=0"]);
         command.args(["-master.volumeSizeLimitMB=64", "-volume.max=100"]);
-        for flag in ["master.port", "volume.port", "filer.port"] {
-            command.arg(format!("-{flag}={}", free_port()?));
+        for service in ["master", "volume", "filer"] {
+            command.arg(format!("-{service}.port={}", free_port()?));
+        }
+        // By default, each service also listens on its port plus 10,000, which another test may be using.
+        for service in ["master", "volume", "filer", "s3"] {
+            command.arg(format!("-{service}.port.grpc={}", free_port()?));
         }
         command.arg(format!("-s3.port={}", address.port()));
         command.arg(format!("-s3.config={}", path.join("s3.json").display())).arg(format!("-dir={}", path.display()));

@@ -2,10 +2,11 @@
 //! drop, even if the test panics.
 
 use crate::disk::SmallDisk;
+pub use crate::ports::free_port;
 use crate::wire::{Client, Error};
 use std::fs::File;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -75,25 +76,6 @@ impl Drop for Process {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-/// Returns a loopback port that was free a moment ago.
-///
-/// Ports are chosen below the ephemeral range, so that no client socket takes one in the meantime. A process never gets
-/// the same port twice, and different test processes start at different offsets.
-pub fn free_port() -> io::Result<u16> {
-    const FIRST: u32 = 12_000;
-    const COUNT: u32 = 20_000;
-    static NEXT_OFFSET: AtomicU32 = AtomicU32::new(0);
-    let begin = std::process::id().wrapping_mul(127);
-    for _ in 0..COUNT {
-        let offset = begin.wrapping_add(NEXT_OFFSET.fetch_add(1, Ordering::Relaxed)) % COUNT;
-        let port = u16::try_from(FIRST + offset).map_err(io::Error::other)?;
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return Ok(port);
-        }
-    }
-    Err(io::Error::other("no port is free"))
 }
 
 pub(crate) fn loopback(port: u16) -> SocketAddr {

@@ -1,0 +1,55 @@
+//! Chooses the TCP ports of test servers.
+//!
+//! Invariant: tests that run at the same time get different ports, even if their servers have not bound them yet. A
+//! process reserves a TCP port by binding the UDP port with the same number, which the kernel releases when it exits.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+/// The ports are below the ephemeral range, so that no client socket takes one before the server binds it.
+const FIRST: u32 = 12_000;
+const COUNT: u32 = 20_000;
+
+/// Each reservation holds a file descriptor, so a process keeps only its latest ones.
+const MAX_RESERVATIONS: usize = 64;
+
+/// Reserves an unused loopback port. Different processes start their search at different offsets.
+pub fn free_port() -> io::Result<u16> {
+    static NEXT_OFFSET: AtomicU32 = AtomicU32::new(0);
+    let begin = std::process::id().wrapping_mul(127);
+    for _ in 0..COUNT {
+        let offset = begin.wrapping_add(NEXT_OFFSET.fetch_add(1, Ordering::Relaxed)) % COUNT;
+        let port = u16::try_from(FIRST + offset).map_err(io::Error::other)?;
+        if reserve(port).is_ok() {
+            return Ok(port);
+        }
+    }
+    Err(io::Error::other("no port is free"))
+}
+
+/// Fails if the port is reserved or in use.
+fn reserve(port: u16) -> io::Result<()> {
+    static RESERVATIONS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
+    // The reservation comes first, because the probe would otherwise get in the way of another test's server.
+    let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
+    drop(TcpListener::bind((Ipv4Addr::LOCALHOST, port))?);
+    let mut reservations = RESERVATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+    reservations.truncate(MAX_RESERVATIONS - 1);
+    reservations.push_front(reservation);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chosen_port_is_reserved_but_server_can_bind_it() -> io::Result<()> {
+        let port = free_port()?;
+        assert_eq!(reserve(port).map_err(|error| error.kind()), Err(io::ErrorKind::AddrInUse));
+        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map(drop)
+    }
+}
