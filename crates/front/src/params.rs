@@ -1,14 +1,20 @@
 //! Decodes parameter values from PostgreSQL's text and binary formats.
 //!
 //! Invariant: the input is untrusted. Every length is checked, no input causes a panic, and a decoded value has the
-//! requested type.
+//! requested type. A parameter that has no stored form, such as an infinite date, is passed on as text.
 
+use crate::cells::item_type;
 use crate::encode::{Format, PG_EPOCH_DAYS, PG_EPOCH_MICROS};
 use atoll_model::text::{self, Inet, Interval};
 use atoll_model::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::{Datum, Settings, Type};
 
 /// Maximum number of array dimensions, as in PostgreSQL.
 const MAX_DIMENSIONS: usize = 6;
+
+/// The bytes of a binary array that hold the lower bound of its first dimension.
+const FIRST_LOWER_BOUND: std::ops::Range<usize> = 16..20;
 
 /// Returns the SQL type for a parameter OID. Returns `None` if the OID is unspecified or unknown, in which case the
 /// type is inferred.
@@ -31,24 +37,52 @@ pub(crate) fn is_unsupported_oid(oid: u32) -> bool {
     !matches!(oid, 0 | 142 | 705) && declared_type(oid).is_none()
 }
 
-/// The scale used to decode a `numeric` that has no declared scale.
-#[derive(Clone, Copy)]
-enum Scale {
-    /// The scale that an unconstrained `numeric` column stores.
-    Stored,
-    /// The value's own scale, which preserves all digits.
-    Exact,
-}
-
-/// Decodes a statement parameter. See [`text::parse_parameter`].
+/// Decodes a statement parameter, which can have any value that its type has in PostgreSQL.
 ///
 /// # Errors
 /// See [`decode`].
 pub(crate) fn decode_parameter(ty: &SqlType, format: Format, bytes: Option<&[u8]>, zone: &Zone) -> Result<Value> {
     let Some(bytes) = bytes else { return Ok(Value::Null) };
     match format {
-        Format::Text => text::parse_parameter(ty, utf8(bytes)?, zone),
-        Format::Binary => decode_binary(ty, bytes, Scale::Exact),
+        Format::Text => parse_parameter(ty, utf8(bytes)?, zone),
+        Format::Binary => {
+            let stored = decode_binary(ty, bytes);
+            let has_bounds = matches!(ty, SqlType::Array(_))
+                && bytes.get(FIRST_LOWER_BOUND).is_some_and(|bound| bound != 1_i32.to_be_bytes());
+            let Some(ty) = wider_type(ty).filter(|_| has_bounds || may_be_inexact(ty, &stored)) else { return stored };
+            let settings = Settings::default();
+            match Datum::decode(bytes, &ty, &settings) {
+                Ok(value) => value.try_to_text(&settings).map(Value::Text),
+                Err(error) => stored.and(Err(error)),
+            }
+        }
+    }
+}
+
+/// Like [`decode_parameter`], for the text format.
+fn parse_parameter(ty: &SqlType, input: &str, zone: &Zone) -> Result<Value> {
+    let stored = text::parse_parameter(ty, input, zone);
+    let has_bounds = matches!(ty, SqlType::Array(_)) && input.trim_ascii_start().starts_with('[');
+    let Some(ty) = wider_type(ty).filter(|_| has_bounds || may_be_inexact(ty, &stored)) else { return stored };
+    if stored.is_err() {
+        Datum::parse(text::check_text(input)?, &ty, &Settings::with_zone(zone)?)?;
+    }
+    // The session parses the text again, because a word such as `now` depends on its transaction.
+    Ok(Value::Text(input.to_owned()))
+}
+
+/// Returns the binder's form of a type, if that has values or spellings that the stored form lacks.
+fn wider_type(ty: &SqlType) -> Option<Type> {
+    use SqlType::{Array, Date, Interval, Numeric, Time, Timestamp, TimestampTz};
+    let is_wider = matches!(ty, Numeric(None) | Date | Time(_) | Timestamp(_) | TimestampTz(_) | Interval | Array(_));
+    is_wider.then(|| TypeId::from_oid(ty.pg_oid()))?.map(Type::from)
+}
+
+/// Returns true if the stored form may have rejected or rounded a valid value.
+fn may_be_inexact(ty: &SqlType, stored: &Result<Value>) -> bool {
+    match stored {
+        Ok(_) => matches!(item_type(ty), SqlType::Numeric(None) | SqlType::Interval),
+        Err(error) => error.kind() != ErrorKind::ProgramLimit,
     }
 }
 
@@ -60,7 +94,7 @@ pub(crate) fn decode(ty: &SqlType, format: Format, bytes: Option<&[u8]>, zone: &
     let Some(bytes) = bytes else { return Ok(Value::Null) };
     match format {
         Format::Text => text::parse_in(ty, utf8(bytes)?, zone),
-        Format::Binary => decode_binary(ty, bytes, Scale::Stored),
+        Format::Binary => decode_binary(ty, bytes),
     }
 }
 
@@ -94,7 +128,7 @@ fn decode_integer(ty: &SqlType, bytes: &[u8]) -> Result<i64> {
     })
 }
 
-fn decode_binary(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
+fn decode_binary(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
     let out_of_range = |_| Error::new(ErrorKind::NumericOutOfRange, format!("{ty} out of range"));
     let datetime_out_of_range = || Error::new(ErrorKind::DatetimeOverflow, format!("{ty} out of range"));
     Ok(match ty {
@@ -106,7 +140,7 @@ fn decode_binary(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
         SqlType::Float8 if bytes.len() == 4 => Value::Float8(f64::from(f32::from_be_bytes(fixed_bytes(ty, bytes)?))),
         SqlType::Float8 => Value::Float8(f64::from_be_bytes(fixed_bytes(ty, bytes)?)),
         SqlType::Numeric(limits) => {
-            let (unscaled, scale) = decode_numeric(ty, bytes, *limits, scale)?;
+            let (unscaled, scale) = decode_numeric(ty, bytes, *limits)?;
             Value::Numeric(unscaled, scale)
         }
         SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json => text::parse(ty, utf8(bytes)?)?,
@@ -150,7 +184,7 @@ fn decode_binary(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
             Some((1, body)) => text::parse(ty, utf8(body)?)?,
             _ => return Err(invalid_binary(ty)),
         },
-        SqlType::Array(_) => decode_array(ty, bytes, scale)?,
+        SqlType::Array(_) => decode_array(ty, bytes)?,
     })
 }
 
@@ -175,12 +209,12 @@ impl<'a> Fields<'a> {
 }
 
 /// Decodes a binary `numeric` from base-10000 digits to the scale of the type.
-fn decode_numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: Scale) -> Result<(i128, i8)> {
+fn decode_numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>) -> Result<(i128, i8)> {
     let mut fields = Fields { ty, rest: bytes };
     let digits = usize::try_from(fields.i16()?).map_err(|_| invalid_binary(ty))?;
     let weight = i32::from(fields.i16()?);
     let sign = fields.i16()?;
-    let display_scale = fields.i16()?;
+    let _display_scale = fields.i16()?;
     match sign {
         0 | 0x4000 => {}
         // NaN, +Infinity, -Infinity.
@@ -206,13 +240,10 @@ fn decode_numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>, scale: S
         literal.push_str(&format!("{group:04}"));
     }
     literal.push_str(&format!("e{}", (weight - digits as i32 + 1) * 4));
-    match (limits, scale) {
-        (None, Scale::Exact) => Ok(text::with_scale(text::parse_numeric_exact(&literal)?, display_scale.into())),
-        _ => text::parse_numeric(&literal, limits),
-    }
+    text::parse_numeric(&literal, limits)
 }
 
-fn decode_array(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
+fn decode_array(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
     let mut fields = Fields { ty, rest: bytes };
     let dimensions =
         usize::try_from(fields.i32()?).ok().filter(|n| *n <= MAX_DIMENSIONS).ok_or_else(|| invalid_binary(ty))?;
@@ -223,12 +254,11 @@ fn decode_array(ty: &SqlType, bytes: &[u8], scale: Scale) -> Result<Value> {
         shape.push(usize::try_from(fields.i32()?).map_err(|_| invalid_binary(ty))?);
         let _lower_bound = fields.i32()?;
     }
-    let value =
-        if shape.is_empty() { Value::Array(Vec::new()) } else { decode_elements(ty, &shape, &mut fields, scale)? };
+    let value = if shape.is_empty() { Value::Array(Vec::new()) } else { decode_elements(ty, &shape, &mut fields)? };
     if fields.rest.is_empty() { Ok(value) } else { Err(invalid_binary(ty)) }
 }
 
-fn decode_elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>, scale: Scale) -> Result<Value> {
+fn decode_elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>) -> Result<Value> {
     let (SqlType::Array(item), Some((&len, inner))) = (ty, shape.split_first()) else { return Err(invalid_binary(ty)) };
     // Each element takes at least four bytes. An empty inner dimension would evade that bound, so it is rejected.
     if inner.is_empty() && len > fields.rest.len() / 4 || inner.contains(&0) {
@@ -240,10 +270,10 @@ fn decode_elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>, scale
         let value = if inner.is_empty() {
             match fields.i32()? {
                 -1 => Value::Null,
-                n => decode_binary(item, fields.take(usize::try_from(n).map_err(|_| invalid_binary(ty))?)?, scale)?,
+                n => decode_binary(item, fields.take(usize::try_from(n).map_err(|_| invalid_binary(ty))?)?)?,
             }
         } else {
-            decode_elements(item, inner, fields, scale)?
+            decode_elements(item, inner, fields)?
         };
         values.push(budget.admit(value)?);
     }

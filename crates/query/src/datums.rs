@@ -3,8 +3,7 @@
 //! Invariant: no conversion changes a value. A value that a column cannot hold is rejected, and a result that has no
 //! stored form is passed to the client in its text format.
 
-use crate::dml::assign;
-use atoll_model::{Error, Result, SqlType, UNCONSTRAINED_SCALE, Value, Zone, text};
+use atoll_model::{Error, ErrorKind, Result, SqlType, Table, UNCONSTRAINED_SCALE, Value, text};
 use atoll_ports::session::ResultColumn;
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::catalog::TypeId;
@@ -15,10 +14,10 @@ use datafusion::arrow::datatypes::{Int32Type, Int64Type};
 /// What PostgreSQL adds to the modifiers of `character`, `character varying` and `numeric`.
 const MODIFIER_OFFSET: i32 = 4;
 /// The greatest precision of a stored `numeric`.
-pub(crate) const MAX_PRECISION: u8 = 38;
+pub const MAX_PRECISION: u8 = 38;
 
 /// Returns the binder's form of a type.
-pub(crate) fn type_of(ty: &SqlType) -> Result<Type> {
+pub fn type_of(ty: &SqlType) -> Result<Type> {
     let id = TypeId::from_oid(ty.pg_oid()).ok_or_else(|| Error::internal(format!("type {ty} has no object ID")))?;
     let arguments = match element_type(ty) {
         SqlType::Array(_) => return Err(Error::unsupported(format!("type {ty} is not supported here"))),
@@ -29,7 +28,13 @@ pub(crate) fn type_of(ty: &SqlType) -> Result<Type> {
     Type::from_arguments(id, &arguments)
 }
 
-pub(crate) fn element_type(ty: &SqlType) -> &SqlType {
+/// Returns the positions of the columns that statements can name. The binder numbers only these.
+pub fn visible_positions(table: &Table) -> Vec<usize> {
+    (0..table.columns.len()).filter(|position| !table.columns[*position].hidden).collect()
+}
+
+/// Returns the type of an array's elements, or the type itself if it is no array.
+pub fn element_type(ty: &SqlType) -> &SqlType {
     match ty {
         SqlType::Array(element) => element,
         other => other,
@@ -37,14 +42,14 @@ pub(crate) fn element_type(ty: &SqlType) -> &SqlType {
 }
 
 /// Returns true if storage compares the values of a type as SQL does, so that an index can find them.
-pub(crate) fn is_searchable(ty: &SqlType) -> bool {
+pub fn is_searchable(ty: &SqlType) -> bool {
     use SqlType::{Array, Float4, Float8, Inet, Interval, Json, Jsonb};
     !matches!(ty, Float4 | Float8 | Interval | Json | Jsonb | Inet | Array(_))
 }
 
 /// Returns the stored type with the same object ID, with the modifier if that has a stored form too.
-pub(crate) fn stored_type(ty: &Type) -> Option<SqlType> {
-    if let Some(id) = ty.id.element() {
+pub fn stored_type(ty: &Type) -> Option<SqlType> {
+    if let Some(id) = array_element(ty.id) {
         return Some(SqlType::Array(Box::new(stored_type(&Type { id, ..ty.clone() })?)));
     }
     let base = SqlType::from_pg_oid(ty.id.oid()).filter(|base| base.pg_oid() == ty.id.oid())?;
@@ -64,35 +69,49 @@ pub(crate) fn stored_type(ty: &Type) -> Option<SqlType> {
     })
 }
 
-/// Returns `text` or `text[]`, which carries the values of a type that has no stored form.
-fn text_carrier(ty: &Type) -> SqlType {
-    if ty.id.element().is_some() { SqlType::Array(Box::new(SqlType::Text)) } else { SqlType::Text }
+/// Returns the element type of an array. `int2vector` and `oidvector` are no arrays to a client.
+fn array_element(ty: TypeId) -> Option<TypeId> {
+    ty.element().filter(|element| element.array() == Some(ty))
+}
+
+/// Returns true for `oid` and `oid[]`, whose values are carried as `bigint`.
+pub fn is_oid(ty: &Type) -> bool {
+    array_element(ty.id).unwrap_or(ty.id) == TypeId::OID
+}
+
+/// Returns the type that carries the values of a type that has no stored form.
+fn carrier(ty: &Type) -> SqlType {
+    let scalar = if is_oid(ty) { SqlType::Int8 } else { SqlType::Text };
+    if array_element(ty.id).is_some() { SqlType::Array(Box::new(scalar)) } else { scalar }
 }
 
 /// Returns the type in which a client sends a parameter.
-pub(crate) fn parameter_type(ty: &Type) -> SqlType {
-    let ty = Type::with_modifier(ty.id, NO_MODIFIER);
-    stored_type(&ty).unwrap_or_else(|| if ty.id == TypeId::OID { SqlType::Int8 } else { text_carrier(&ty) })
+pub fn parameter_type(ty: &Type) -> SqlType {
+    stored_type(&Type::with_modifier(ty.id, NO_MODIFIER)).unwrap_or_else(|| carrier(ty))
 }
 
-pub(crate) fn result_column(column: &OutputColumn) -> ResultColumn {
+/// Returns a result column as the client sees it.
+pub fn result_column(column: &OutputColumn) -> ResultColumn {
     let (name, ty) = (column.name.as_str(), &column.ty);
     match (stored_type(ty), ty.id.element().unwrap_or(ty.id)) {
         (Some(stored), _) => ResultColumn::new(name, stored),
-        (None, TypeId::OID) if ty.id == TypeId::OID => {
-            ResultColumn { is_oid: true, ..ResultColumn::new(name, SqlType::Int8) }
-        }
         (None, TypeId::BPCHAR | TypeId::TIMETZ | TypeId::BIT | TypeId::VARBIT | TypeId::CIDR | TypeId::JSONPATH) => {
             ResultColumn { text_of_type: Some(ty.id.oid()), ..ResultColumn::new(name, SqlType::Text) }
         }
-        // Names, row values and the like are reported as text, as the planner reports them.
-        (None, _) => ResultColumn::new(name, text_carrier(ty)),
+        // Names, row values and the like are reported as text.
+        (None, _) => ResultColumn { is_oid: is_oid(ty), ..ResultColumn::new(name, carrier(ty)) },
     }
 }
 
 /// Converts a parameter that was sent with the type `from`.
-pub(crate) fn parameter(value: Value, from: &SqlType, to: &Type, settings: &Settings) -> Result<Datum> {
-    let value = datum(value, from, false)?;
+pub fn parameter(value: Value, from: &SqlType, to: &Type, settings: &Settings) -> Result<Datum> {
+    let value = match value {
+        // A value that may have no stored form arrives in its text format.
+        Value::Text(text) if !matches!(from, SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_)) => {
+            Datum::parse(&text, &type_of(from)?, settings)?
+        }
+        value => datum(value, from, false)?,
+    };
     if value.is_null() || from.pg_oid() == to.id.oid() {
         return Ok(value);
     }
@@ -100,7 +119,7 @@ pub(crate) fn parameter(value: Value, from: &SqlType, to: &Type, settings: &Sett
 }
 
 /// Converts a value of a stored row.
-pub(crate) fn from_stored(value: Value, ty: &SqlType) -> Result<Datum> {
+pub fn from_stored(value: Value, ty: &SqlType) -> Result<Datum> {
     datum(value, ty, true)
 }
 
@@ -204,8 +223,8 @@ fn plain_value(value: &Datum, ty: &SqlType) -> Option<Value> {
 ///
 /// # Errors
 /// The errors of the column's type for a value that it cannot hold, such as NaN.
-pub(crate) fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
-    if let Datum::Array(array) = value {
+pub fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
+    if let (Datum::Array(array), SqlType::Array(_)) = (value, ty) {
         if !matches!(array.dimensions(), [] | [atoll_sql::types::Dimension { lower: 1, .. }]) {
             return Err(Error::unsupported("a column can only hold arrays with one dimension that starts at 1"));
         }
@@ -216,23 +235,40 @@ pub(crate) fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
         return Ok(value);
     }
     if let (Datum::Numeric(value), SqlType::Numeric(None)) = (value, ty)
-        && value.round(UNCONSTRAINED_SCALE.into())?.compare(value).is_ne()
+        && let Some(value) = unconstrained_numeric(value)?
     {
-        return Err(assign::too_many_digits());
+        return Ok(value);
     }
     let text = value.try_to_text(&Settings::default())?;
-    if *ty == SqlType::Interval {
-        atoll_ports::rows::interval(&text)?;
+    match (value, ty) {
+        (Datum::Uuid(_), SqlType::Uuid) => Ok(Value::Text(text)),
+        (_, SqlType::Char(length)) => Ok(Value::Text(text::fit_char(&text, *length)?.trim_end_matches(' ').to_owned())),
+        (_, SqlType::Interval) => atoll_ports::rows::interval(&text).and_then(|_| text::parse(ty, &text)),
+        _ => text::parse(ty, &text),
     }
-    assign::convert(Value::Text(text), &SqlType::Text, ty, &Zone::UTC)
+}
+
+/// Converts a value for a `numeric` column without a declared scale. Returns `None` if it is too large or not finite.
+fn unconstrained_numeric(value: &Numeric) -> Result<Option<Value>> {
+    let scale = UNCONSTRAINED_SCALE as u16;
+    if value.scale() > scale && value.round(scale.into())?.compare(value).is_ne() {
+        let message = format!("unconstrained numeric supports at most {scale} digits after the decimal point");
+        return Err(Error::new(ErrorKind::NumericOutOfRange, message)
+            .hint("Declare the column as numeric(precision, scale), or round the value."));
+    }
+    let unscaled = value.to_scaled(scale).filter(|unscaled| text::fits_precision(*unscaled, MAX_PRECISION));
+    Ok(unscaled.map(|unscaled| Value::Numeric(unscaled, UNCONSTRAINED_SCALE)))
 }
 
 /// Returns the value of a column of type `ty` that equals `value`, or `None` if the column cannot hold one.
-pub(crate) fn equal_stored(value: &Datum, ty: &SqlType) -> Option<Value> {
-    match (value.get::<i64>().ok().filter(|_| !matches!(ty, SqlType::Numeric(_))), ty) {
+pub fn equal_stored(value: &Datum, ty: &SqlType) -> Option<Value> {
+    let is_integer = matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
+    match (is_integer.then(|| value.get::<i64>().ok()).flatten(), ty) {
+        _ if value.is_null() => None,
         (Some(integer), SqlType::Int2) => integer.try_into().ok().map(Value::Int2),
         (Some(integer), SqlType::Int4) => integer.try_into().ok().map(Value::Int4),
         (Some(integer), _) => Some(Value::Int8(integer)),
+        (None, SqlType::Text | SqlType::Varchar(_) | SqlType::Uuid) => to_stored(value, ty).ok(),
         (None, _) => {
             let stored = to_stored(value, ty).ok()?;
             from_stored(stored.clone(), ty).and_then(|back| back.equals(value)).ok()?.then_some(stored)
@@ -241,7 +277,7 @@ pub(crate) fn equal_stored(value: &Datum, ty: &SqlType) -> Option<Value> {
 }
 
 /// Converts a value for a result column of type `ty`.
-pub(crate) fn to_result(value: &Datum, ty: &SqlType, settings: &Settings) -> Result<Value> {
+pub fn to_result(value: &Datum, ty: &SqlType, settings: &Settings) -> Result<Value> {
     let as_text =
         |value: &Datum| if value.is_null() { Ok(Value::Null) } else { value.try_to_text(settings).map(Value::Text) };
     match (value, ty) {

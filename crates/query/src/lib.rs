@@ -1,29 +1,23 @@
-//! Atoll's query layer: binder, router, localization, optimizer rules, DML and EXPLAIN. This is the only crate that
-//! depends on DataFusion.
+//! Runs the plans of `atoll_sql` over a transaction. This is the only crate that depends on DataFusion.
 //!
-//! [`SqlEngine`] is the entry point for the listeners. `row` runs the plans of `atoll_sql`, and hands their large parts
-//! to DataFusion through `lower` and `read`. A *keyed* statement, which finds its row by key, runs directly against
-//! storage. DataFusion's SQL planner binds the statements that `atoll_sql` cannot.
+//! [`schema`] presents the catalog to the binder. [`row`] evaluates a bound statement, and hands its large parts to
+//! DataFusion through `lower` and [`read`]. The crate reaches a session only through [`access`].
 
-mod broker;
-mod clock;
-mod config_extension;
-mod datums;
-mod ddl;
-mod dml;
-mod expressions;
-mod jobs;
-mod keyed;
+pub mod access;
+pub mod broker;
+pub mod catalogs;
+pub mod clock;
+pub mod datums;
+mod extensions;
 mod lower;
 mod metrics;
-mod pg;
-mod privileges;
-mod read;
-mod row;
+pub mod names;
+pub mod read;
+pub mod row;
 mod row_id;
-mod rows;
-mod session;
-mod syntax;
+pub mod rows;
+pub mod schema;
+pub mod system;
+pub mod uuids;
 
 pub use read::{Workspace, WorkspaceOptions};
-pub use session::{EngineOptions, SqlEngine};

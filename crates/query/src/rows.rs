@@ -11,7 +11,7 @@ use datafusion::arrow::array::{
 use datafusion::arrow::buffer::{NullBuffer, OffsetBuffer};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use datafusion::common::{DFSchema, ScalarValue, TableReference};
+use datafusion::common::ScalarValue;
 use std::sync::Arc;
 
 /// Converts a batch to rows, reading each column as the corresponding type in `types`. Columns of another Arrow type
@@ -19,7 +19,7 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// `CannotCoerce` if a column cannot be read as its type.
-pub(crate) fn from_batch(batch: &RecordBatch, types: &[SqlType]) -> Result<Vec<Row>> {
+pub fn from_batch(batch: &RecordBatch, types: &[SqlType]) -> Result<Vec<Row>> {
     let mut rows: Vec<Row> = (0..batch.num_rows()).map(|_| Vec::with_capacity(types.len())).collect();
     for (column, ty) in batch.columns().iter().zip(types) {
         let column = cast_to_sql_type(column, ty)?;
@@ -31,7 +31,7 @@ pub(crate) fn from_batch(batch: &RecordBatch, types: &[SqlType]) -> Result<Vec<R
 }
 
 /// Converts a count to a `bigint` value, saturating at its maximum.
-pub(crate) fn number(n: u64) -> Value {
+pub fn number(n: u64) -> Value {
     Value::Int8(i64::try_from(n).unwrap_or(i64::MAX))
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn number(n: u64) -> Value {
 ///
 /// # Errors
 /// `CannotCoerce`.
-pub(crate) fn value_at(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
+pub fn value_at(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
     read(&cast_to_sql_type(array, ty)?, index, ty)
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn value_at(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<V
 ///
 /// # Errors
 /// `CannotCoerce`.
-pub(crate) fn cast_to_sql_type(column: &ArrayRef, ty: &SqlType) -> Result<ArrayRef> {
+pub fn cast_to_sql_type(column: &ArrayRef, ty: &SqlType) -> Result<ArrayRef> {
     let target = ty.arrow();
     if *column.data_type() == target || matches!(ty, SqlType::Array(_)) {
         return Ok(column.clone());
@@ -59,7 +59,7 @@ pub(crate) fn cast_to_sql_type(column: &ArrayRef, ty: &SqlType) -> Result<ArrayR
 }
 
 /// Reads one element of an array that has the Arrow type for `ty`.
-pub(crate) fn read(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
+pub fn read(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
     match ty {
         // The elements' Arrow type may differ from the one for the declared item type.
         SqlType::Array(item) if !array.is_null(index) => {
@@ -74,23 +74,15 @@ pub(crate) fn read(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value
 }
 
 /// Returns an Arrow schema for the given column names and types.
-pub(crate) fn schema_of<'a>(columns: impl IntoIterator<Item = (&'a str, &'a SqlType)>) -> SchemaRef {
+pub fn schema_of<'a>(columns: impl IntoIterator<Item = (&'a str, &'a SqlType)>) -> SchemaRef {
     Arc::new(Schema::new(columns.into_iter().map(|(name, ty)| ty.field(name, true)).collect::<Vec<Field>>()))
-}
-
-/// Qualifies a schema with a relation name. The name is used verbatim, whereas the planner would parse a string as SQL.
-///
-/// # Errors
-/// `Internal` if two columns have the same name.
-pub(crate) fn qualified_schema(relation: &str, schema: &Schema) -> Result<DFSchema> {
-    DFSchema::try_from_qualified_schema(TableReference::bare(relation), schema).map_err(crate::read::map_error)
 }
 
 /// Converts rows to a batch. `schema` must be the result of [`schema_of`] for the same types.
 ///
 /// # Errors
 /// `Internal` if a value does not have its column's type.
-pub(crate) fn to_batch(schema: &SchemaRef, types: &[SqlType], rows: &[impl AsRef<[Value]>]) -> Result<RecordBatch> {
+pub fn to_batch(schema: &SchemaRef, types: &[SqlType], rows: &[impl AsRef<[Value]>]) -> Result<RecordBatch> {
     let columns = types
         .iter()
         .enumerate()
@@ -102,7 +94,7 @@ pub(crate) fn to_batch(schema: &SchemaRef, types: &[SqlType], rows: &[impl AsRef
 }
 
 /// Builds an array from `len` values of a type.
-pub(crate) fn build<'a>(ty: &SqlType, len: usize, values: impl Iterator<Item = &'a Value>) -> Result<ArrayRef> {
+pub fn build<'a>(ty: &SqlType, len: usize, values: impl Iterator<Item = &'a Value>) -> Result<ArrayRef> {
     macro_rules! with {
         ($builder:expr, $($variant:ident)|+) => {{
             let mut builder = $builder;

@@ -15,7 +15,8 @@ use atoll_node::{Environment, Node, Replicator};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::group::{GroupElection, GroupInfo};
 use atoll_ports::site::{ParticipantId, Site};
-use atoll_query::{EngineOptions, SqlEngine, Workspace, WorkspaceOptions};
+use atoll_query::{Workspace, WorkspaceOptions};
+use atoll_session::{EngineOptions, SqlEngine};
 use atoll_storage::{Store, StoreOptions};
 use tokio::sync::watch;
 

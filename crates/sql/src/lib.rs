@@ -11,6 +11,6 @@ pub mod bind;
 pub mod catalog;
 pub mod eval;
 pub mod functions;
-mod stack;
+pub mod stack;
 pub mod syntax;
 pub mod types;

@@ -11,7 +11,7 @@ const RED_ZONE: usize = 1 << 20;
 const SEGMENT: usize = 8 << 20;
 
 /// Runs `work`, on a new stack segment if the current one is almost full.
-pub(crate) fn grow<T>(work: impl FnOnce() -> T) -> T {
+pub fn grow<T>(work: impl FnOnce() -> T) -> T {
     stacker::maybe_grow(RED_ZONE, SEGMENT, work)
 }
 

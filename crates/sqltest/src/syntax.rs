@@ -25,7 +25,7 @@ pub fn run(reference: &Reference, scripts: &[String]) -> io::Result<Report> {
     let mut report = Report::default();
     for sql in scripts.iter().flat_map(|script| split(script)).filter(|sql| !sql.contains('\0')) {
         let expected = parse_on_reference(&mut channel, sql)?;
-        let actual = catch_panic(|| syntax::parse(sql));
+        let actual = catch_panic(|| syntax::parse_standard(sql));
         let command: Vec<&str> = sql.split_whitespace().take(2).collect();
         let is_definition = ["create", "alter", "drop"].iter().any(|word| command[0].eq_ignore_ascii_case(word));
         let subject = if is_definition { command.join(" ") } else { command[0].to_owned() }.to_uppercase();
@@ -79,7 +79,7 @@ fn check_round_trip(sql: &str, statement: &Statement) -> Verdict {
     let mut text = String::new();
     let reparsed = catch_panic(|| {
         text = statement.to_string();
-        syntax::parse(&text)
+        syntax::parse_standard(&text)
     });
     let problem = match reparsed.as_deref() {
         Ok([parsed]) if parsed.statement == *statement => return Verdict::Same,

@@ -134,7 +134,7 @@ fn batches_match_per_event_results() {
             ..DEFAULT_CASE
         },
         Case { statements: "INSERT INTO u SELECT k::bigint, count(*) FROM ev GROUP BY k::bigint", ..DEFAULT_CASE },
-        // The planner rejects the batched form of this statement, so the consumer falls back to single events.
+        // The alias must not hide the event's ID, by which the batched form sorts.
         Case {
             setup_sql: "INSERT INTO t VALUES (1, 100), (3, 300)",
             statements: "INSERT INTO u SELECT ev.k AS event_id, t.v FROM ev JOIN t ON t.k = ev.k",

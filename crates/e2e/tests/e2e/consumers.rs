@@ -368,3 +368,33 @@ fn refresh_reads_only_changed_fragments() {
     );
     assert_eq!(rows(&mut client, "SELECT round(avg, 15) FROM third"), ["1.333333333333333"]);
 }
+
+#[test]
+fn tables_from_queries_keep_fractional_digits() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (n numeric, fine numeric(20,12)); INSERT INTO t VALUES (1, 0.000000000001)");
+    let query = "WITH q AS (SELECT n / 3 AS third, n * n AS square, fine + 1 AS fine, round(n / 3, 2) FROM t) TABLE q";
+    run(&mut client, &format!("CREATE TABLE copied AS {query}; CREATE MATERIALIZED VIEW v AS {query} WITH NO DATA"));
+    assert_eq!(rows(&mut client, "TABLE copied"), ["0.33333333333333333333,1,1.000000000001,0.33"]);
+    // This quotient has more digits than the view's column.
+    run(&mut client, "UPDATE t SET n = 0.0000000002; REFRESH MATERIALIZED VIEW v");
+    assert_eq!(rows(&mut client, "TABLE v"), ["0.00000000006666666667,0.00000000000000000004,1.000000000001,0"]);
+}
+
+#[test]
+fn consumer_writes_to_its_own_topic_and_sees_new_definitions() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TOPIC ev (n int); CREATE TABLE t (n int, round int DEFAULT 1)");
+    run(
+        &mut client,
+        "CREATE CONSUMER c ON ev AS $$ INSERT INTO t SELECT n FROM ev; \
+         INSERT INTO ev SELECT n - 1 FROM ev WHERE n > 1 $$",
+    );
+    run(&mut client, "INSERT INTO ev VALUES (2)");
+    await_query_result(&mut client, "SELECT * FROM t ORDER BY 2, 1", &["1,1", "2,1"]);
+    run(&mut client, "ALTER TABLE t ALTER round SET DEFAULT 2");
+    run(&mut client, "INSERT INTO ev VALUES (1)");
+    await_query_result(&mut client, "SELECT * FROM t ORDER BY 2, 1", &["1,1", "2,1", "1,2"]);
+}

@@ -30,6 +30,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("atoll-sql", &["atoll-macros", "atoll-model"]),
     ("atoll-sqltest", &["atoll-e2e", "atoll-macros", "atoll-model", "atoll-sql"]),
     ("atoll-query", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-sql"]),
+    ("atoll-session", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-query", "atoll-sql"]),
     ("atoll-front", &["atoll-macros", "atoll-model", "atoll-ports", "atoll-sql"]),
     ("atoll-cli", &["atoll-tls"]),
     ("atoll-bench", &["atoll-model", "atoll-cli", "atoll-http"]),
@@ -45,6 +46,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "atoll-node",
             "atoll-peers",
             "atoll-query",
+            "atoll-session",
             "atoll-front",
         ],
     ),
@@ -70,9 +72,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
 
 /// Heavy dependencies, each with the workspace crates that may depend on it directly or transitively.
 const CONFINED: &[(&str, &[&str])] = &[
-    ("datafusion", &["atoll-query"]),
-    ("sqlparser", &["atoll-query"]),
-    ("moka", &["atoll-storage", "atoll-adapters", "atoll-peers", "atoll-query"]),
+    ("datafusion", &["atoll-query", "atoll-session"]),
+    ("moka", &["atoll-storage", "atoll-adapters", "atoll-peers", "atoll-query", "atoll-session"]),
     ("fjall", &["atoll-storage", "atoll-adapters", "atoll-peers"]),
     ("fs4", &["atoll-storage", "atoll-adapters", "atoll-peers"]),
     ("openraft", &["atoll-peers"]),
@@ -81,10 +82,22 @@ const CONFINED: &[(&str, &[&str])] = &[
     // DataFusion depends on object_store, whose S3 client brings hyper, rustls and reqwest into `atoll-query`.
     (
         "hyper",
-        &["atoll-http", "atoll-e2e", "atoll-sqltest", "atoll-adapters", "atoll-front", "atoll-query", "atoll-bench"],
+        &[
+            "atoll-http",
+            "atoll-e2e",
+            "atoll-sqltest",
+            "atoll-adapters",
+            "atoll-front",
+            "atoll-query",
+            "atoll-session",
+            "atoll-bench",
+        ],
     ),
-    ("rustls", &["atoll-adapters", "atoll-front", "atoll-query", "atoll-tls", "atoll-cli", "atoll-bench"]),
-    ("reqwest", &["atoll-adapters", "atoll-query"]),
+    (
+        "rustls",
+        &["atoll-adapters", "atoll-front", "atoll-query", "atoll-session", "atoll-tls", "atoll-cli", "atoll-bench"],
+    ),
+    ("reqwest", &["atoll-adapters", "atoll-query", "atoll-session"]),
     ("utoipa", &["atoll-front"]),
     ("metrics-exporter-prometheus", &["atoll-front"]),
     ("deadpool", &["atoll-adapters"]),
@@ -95,10 +108,19 @@ const CONFINED: &[(&str, &[&str])] = &[
     // openraft uses clap for its configuration.
     ("clap", &["atoll-peers", "atoll-bench"]),
     ("tpchgen", &["atoll-bench"]),
-    ("arrow-cast", &["atoll-front", "atoll-query"]),
+    ("arrow-cast", &["atoll-front", "atoll-query", "atoll-session"]),
     (
         "arrow-array",
-        &["atoll-ports", "atoll-storage", "atoll-adapters", "atoll-node", "atoll-peers", "atoll-query", "atoll-front"],
+        &[
+            "atoll-ports",
+            "atoll-storage",
+            "atoll-adapters",
+            "atoll-node",
+            "atoll-peers",
+            "atoll-query",
+            "atoll-session",
+            "atoll-front",
+        ],
     ),
     (
         "tokio",
@@ -112,6 +134,7 @@ const CONFINED: &[(&str, &[&str])] = &[
             "atoll-node",
             "atoll-peers",
             "atoll-query",
+            "atoll-session",
             "atoll-front",
             "atoll-client",
             "atoll-tls",
@@ -125,10 +148,10 @@ const CONFINED: &[(&str, &[&str])] = &[
 const TOP_LAYER: &[&str] = &["atoll-server", "atoll-tools", "atoll"];
 
 /// The crates whose top-level modules must not import each other in a cycle.
-const ACYCLIC: &[&str] = &["node", "sql"];
+const ACYCLIC: &[&str] = &["node", "sql", "query", "session"];
 
 /// Crate families that must appear in only one version, because their types cross crate boundaries.
-const ONE_VERSION: &[&str] = &["arrow", "datafusion", "sqlparser", "tokio", "postgres-protocol", "rustls"];
+const ONE_VERSION: &[&str] = &["arrow", "datafusion", "tokio", "postgres-protocol", "rustls"];
 
 /// The relevant parts of the output of `cargo metadata`.
 struct DependencyGraph {
@@ -256,6 +279,15 @@ fn heavy_dependencies_are_confined() -> TestResult {
         }
     }
     report(&violations)
+}
+
+#[test]
+fn only_query_uses_datafusion() -> TestResult {
+    let graph = DependencyGraph::read()?;
+    let users: Vec<_> =
+        graph.workspace_crates.keys().filter(|name| graph.direct(name).contains("datafusion")).collect();
+    assert_eq!(users, ["atoll-query"]);
+    Ok(())
 }
 
 #[test]

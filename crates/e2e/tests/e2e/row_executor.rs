@@ -624,3 +624,82 @@ fn statements_that_share_a_template_keep_their_own_constants() {
         }
     });
 }
+
+#[track_caller]
+fn assert_values(client: &mut Client, sql: &str, expected: &[&str]) {
+    let reply = client.run(sql, Protocol::Simple).unwrap_or_else(|error| panic!("{sql}: {error}"));
+    assert_eq!(first_column(&reply), expected, "{sql}");
+}
+
+#[test]
+fn conflicting_row_is_not_mistaken_for_a_row_of_another_table() {
+    on_both_servers(|server| {
+        let mut client = connect(server);
+        run(&mut client, "CREATE TABLE a (id int PRIMARY KEY, name text, n int); INSERT INTO a VALUES (1, 'a', 1)");
+        run(&mut client, "CREATE TABLE b (id int PRIMARY KEY, name text, n int); INSERT INTO b VALUES (1, 'b', 1)");
+        let with = "WITH x AS (INSERT INTO a VALUES (1) ON CONFLICT DO NOTHING RETURNING 1)";
+        run(&mut client, &format!("{with} UPDATE b SET n = (SELECT count(*) FROM x) WHERE id = 1"));
+        assert_values(&mut client, "SELECT name || n FROM b", &["b0"]);
+    });
+}
+
+#[test]
+fn insert_select_uses_identity_values_without_gaps() {
+    on_both_servers(|server| {
+        let mut client = connect(server);
+        run(&mut client, "CREATE TABLE t (id serial PRIMARY KEY, n int)");
+        run(&mut client, "INSERT INTO t (n) SELECT g FROM generate_series(1, 9000) g");
+        run(&mut client, "INSERT INTO t (n) SELECT n FROM t WHERE n < 0");
+        run(&mut client, "INSERT INTO t VALUES (DEFAULT, 9001), (-1, -1), (DEFAULT, 9002)");
+        assert_values(&mut client, "INSERT INTO t (n) VALUES (9003) RETURNING id", &["9003"]);
+        assert_values(&mut client, "SELECT count(*) FROM t WHERE id = n", &["9004"]);
+    });
+}
+
+#[test]
+fn insert_that_writes_in_several_steps_is_atomic() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (id int PRIMARY KEY, body text)");
+    // The duplicate key follows 40 MB of rows, which is more than an INSERT buffers.
+    let insert = "INSERT INTO t SELECT g % 40, repeat('x', 1000000) FROM generate_series(0, 40) g";
+    assert_fails(&mut client, insert, "23505");
+    assert_values(&mut client, "SELECT count(*) FROM t", &["0"]);
+    run(&mut client, &format!("{insert} ON CONFLICT DO NOTHING"));
+    run(&mut client, "INSERT INTO t SELECT id + 40, body FROM t");
+    assert_values(&mut client, "SELECT count(*) FROM t", &["80"]);
+}
+
+#[test]
+fn numeric_without_a_scale_rounds_only_floats_and_text() {
+    let atoll = Atoll::start();
+    let mut client = connect(&atoll);
+    run(&mut client, "CREATE TABLE t (n numeric, list numeric[])");
+    for source in ["VALUES (2 / 3::float8)", "VALUES ('0.666666666666')", "SELECT (2 / 3::float8)::numeric"] {
+        assert_values(&mut client, &format!("INSERT INTO t {source} RETURNING n"), &["0.6666666667"]);
+    }
+    let insert_list = "INSERT INTO t (list) VALUES (ARRAY[1 / 3::float8, 1.5]) RETURNING list";
+    assert_values(&mut client, insert_list, &["{0.3333333333,1.5}"]);
+    for source in ["VALUES (0.666666666666)", "VALUES (-0.666666666666)", "VALUES (2 / 3.0)"] {
+        assert_fails(&mut client, &format!("INSERT INTO t {source}"), "22003");
+    }
+}
+
+#[test]
+fn changes_by_key_check_constraints_and_compare_exactly() {
+    on_both_servers(|server| {
+        let mut client = connect(server);
+        run(
+            &mut client,
+            "CREATE TABLE t (a smallint, b varchar(2), n int NOT NULL CHECK (n >= 0), PRIMARY KEY (a, b))",
+        );
+        run(&mut client, "INSERT INTO t VALUES (1, 'ab', 5)");
+        assert_fails(&mut client, "INSERT INTO t VALUES (2, 'ab', 0), (3, 'ab', -1)", "23514");
+        assert_fails(&mut client, "UPDATE t SET n = n - 6 WHERE a = 1 AND b = 'ab'", "23514");
+        assert_fails(&mut client, "UPDATE t SET n = NULL WHERE a = 1 AND b = 'ab'", "23502");
+        for key in ["a = 65537 AND b = 'ab'", "a = 1 AND b = 'ab '", "a = 1 AND b = NULL", "a = 1 AND a = 2"] {
+            run(&mut client, &format!("DELETE FROM t WHERE {key}"));
+        }
+        assert_values(&mut client, "SELECT n FROM t WHERE b = 'ab' AND a = 1", &["5"]);
+    });
+}

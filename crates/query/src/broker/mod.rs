@@ -1,14 +1,16 @@
 //! Topics (event streams) stored at external message brokers. INSERT produces events, and SELECT reads the retained
-//! ones. Consumers are in [`crate::jobs`].
+//! ones. Consumers store their progress in ordinary tables.
 //!
 //! Invariant: a broker cannot take part in an atomic commit, so a transaction that sends events cannot change anything
 //! else.
 
+pub mod offsets;
+pub mod queue;
 mod records;
-mod table;
+mod scan;
 
-pub(crate) use records::{decode_event, visible_columns};
-pub(crate) use table::BrokerTable;
+pub use records::{decode_event, visible_columns};
+pub use scan::scan;
 
 use atoll_model::{BrokerTopic, Catalog, CatalogCommand, Error, ErrorKind, RelationId, Result, Row, SiteEngine, Table};
 use atoll_ports::broker::Broker;
@@ -17,16 +19,16 @@ use atoll_ports::services::Services;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A handle to the process's brokers, caches and object stores, if it has any. Stored in the planner state.
+/// A handle to the process's brokers, caches and object stores, if it has any.
 #[derive(Clone, Default)]
-pub(crate) struct ExternalServices(pub(crate) Option<Arc<dyn Services>>);
+pub struct ExternalServices(pub Option<Arc<dyn Services>>);
 
 impl ExternalServices {
     /// Returns the services.
     ///
     /// # Errors
     /// `NotSupported` if the process has none.
-    pub(crate) fn services(&self) -> Result<&dyn Services> {
+    pub fn services(&self) -> Result<&dyn Services> {
         self.0.as_deref().ok_or_else(|| Error::unsupported("blobs, brokers and caches are not supported"))
     }
 
@@ -34,11 +36,7 @@ impl ExternalServices {
     ///
     /// # Errors
     /// Fails if the topic was dropped or the broker cannot be opened.
-    pub(crate) fn broker<'c>(
-        &self,
-        catalog: &'c Catalog,
-        topic: RelationId,
-    ) -> Result<(Arc<dyn Broker>, &'c BrokerTopic)> {
+    pub fn broker<'c>(&self, catalog: &'c Catalog, topic: RelationId) -> Result<(Arc<dyn Broker>, &'c BrokerTopic)> {
         let found = catalog
             .broker_topic(topic)
             .and_then(|broker_topic| Some((catalog.service(&broker_topic.site)?, broker_topic)));
@@ -52,7 +50,7 @@ impl ExternalServices {
     ///
     /// # Errors
     /// Any error from the service.
-    pub(crate) async fn prepare(&self, catalog: &Catalog, command: &CatalogCommand) -> Result<()> {
+    pub async fn prepare(&self, catalog: &Catalog, command: &CatalogCommand) -> Result<()> {
         match command {
             CatalogCommand::CreateSite { name, .. } | CatalogCommand::AlterSite { name, .. } => {
                 match catalog.service(name) {
@@ -86,19 +84,16 @@ impl ExternalServices {
     ///
     /// # Errors
     /// Any error from the broker.
-    pub(crate) async fn send(&self, outgoing: OutgoingEvents) -> Result<()> {
+    pub async fn send(&self, outgoing: OutgoingEvents) -> Result<()> {
         let OutgoingEvents { catalog, topic, events } = outgoing;
         let (broker, broker_topic) = self.broker(&catalog, topic.id)?;
-        let records = events
-            .into_iter()
-            .map(|event| records::encode_event(&topic, broker_topic, &event))
-            .collect::<Result<_>>()?;
+        let records = events.into_iter().map(|event| records::encode_event(&topic, broker_topic, &event)).collect();
         broker.send(&broker_topic.name, records).await
     }
 }
 
 /// The events that a transaction sends to a broker on commit.
-pub(crate) struct OutgoingEvents {
+pub struct OutgoingEvents {
     catalog: Arc<Catalog>,
     topic: Arc<Table>,
     events: Vec<Row>,
@@ -107,7 +102,7 @@ pub(crate) struct OutgoingEvents {
 impl OutgoingEvents {
     /// Takes the events, if any, from a transaction that is about to commit. Fails with `NotSupported` if the
     /// transaction has also made other changes.
-    pub(crate) fn take_from(txn: &dyn Transaction) -> Option<Result<Self>> {
+    pub fn take_from(txn: &dyn Transaction) -> Option<Result<Self>> {
         let (topic, events) = txn.take_broker_rows()?;
         Some(if txn.has_writes() {
             let message =

@@ -2,40 +2,59 @@
 //!
 //! Invariant: an event round-trips through its record unchanged, and a record always decodes to the same event.
 
-use crate::pg::functions::{json_element_to_text, json_text};
-use crate::pg::uuids;
-use atoll_model::text::{self, JsonParts, json_parts};
-use atoll_model::{
-    BrokerTopic, Column, EVENT_AT, EVENT_ID, Error, ErrorKind, Result, Row, SqlType, Table, Value, Zone,
-};
+use crate::uuids;
+use atoll_model::text::{self, Json, JsonParts, json_parts};
+use atoll_model::{BrokerTopic, Column, EVENT_AT, EVENT_ID, Error, ErrorKind, Result, Row, SqlType, Table, Value};
 use atoll_ports::broker::{NewRecord, Record};
 
 /// Returns the columns of a topic that are not hidden.
-pub(crate) fn visible_columns(topic: &Table) -> impl Iterator<Item = &Column> + Clone {
+pub fn visible_columns(topic: &Table) -> impl Iterator<Item = &Column> + Clone {
     topic.columns.iter().filter(|column| !column.hidden)
 }
 
 /// Encodes a row of the topic's table as a record.
-pub(super) fn encode_event(topic: &Table, broker_topic: &BrokerTopic, row: &[Value]) -> Result<NewRecord> {
+pub(super) fn encode_event(topic: &Table, broker_topic: &BrokerTopic, row: &[Value]) -> NewRecord {
     let (mut fields, mut key) = (vec![], vec![]);
     for (column, value) in topic.columns.iter().zip(row).filter(|(column, value)| !column.hidden && !value.is_null()) {
-        fields.push(format!(
-            "{}:{}",
-            serde_json::Value::from(&*column.name),
-            json_text(&column.ty, value, &Zone::UTC)?
-        ));
+        fields.push(format!("{}:{}", serde_json::Value::from(&*column.name), json_text(&column.ty, value)));
         if broker_topic.key.contains(&column.name) {
             key.push(text::to_text(&column.ty, value));
         }
     }
-    Ok(NewRecord { key: (!key.is_empty()).then(|| key.join(",")), value: format!("{{{}}}", fields.join(",")) })
+    NewRecord { key: (!key.is_empty()).then(|| key.join(",")), value: format!("{{{}}}", fields.join(",")) }
+}
+
+/// Formats a value like `to_json` in UTC. Arrays have no spaces, and JSON is copied unchanged.
+fn json_text(ty: &SqlType, value: &Value) -> String {
+    let plain = || text::to_text(ty, value);
+    let json = match (ty, value) {
+        (_, Value::Null) => Json::Null,
+        (_, Value::Bool(value)) => Json::Bool(*value),
+        (SqlType::Json | SqlType::Jsonb, Value::Text(json)) => return json.clone(),
+        (SqlType::Array(element), Value::Array(values)) => {
+            let elements: Vec<String> = values.iter().map(|value| json_text(element, value)).collect();
+            return format!("[{}]", elements.join(","));
+        }
+        // NaN and infinity are not JSON numbers, so they become strings.
+        (
+            SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Numeric(_) | SqlType::Float4 | SqlType::Float8,
+            _,
+        ) => Json::parse(&plain()).unwrap_or_else(|_| Json::Text(plain())),
+        (SqlType::Timestamp(_) | SqlType::TimestampTz(_), _) => {
+            let time = plain().replacen(' ', "T", 1);
+            // Most ISO 8601 parsers require the minutes of an offset.
+            Json::Text(if time.ends_with("+00") { time + ":00" } else { time })
+        }
+        _ => Json::Text(plain()),
+    };
+    json.to_string()
 }
 
 /// Decodes a record into an event row.
 ///
 /// # Errors
 /// An error of class 22 or 23 if the record is not a valid event.
-pub(crate) fn decode_event(topic: &Table, broker_topic: &BrokerTopic, record: &Record) -> Result<Row> {
+pub fn decode_event(topic: &Table, broker_topic: &BrokerTopic, record: &Record) -> Result<Row> {
     let Some(payload) = &record.value else { return Err(tombstone_error(record)) };
     let json = std::str::from_utf8(payload)
         .map_err(|_| Error::new(ErrorKind::InvalidEncoding, "record is not valid UTF-8"))?;
@@ -91,7 +110,7 @@ pub(super) fn implicit_value(broker_topic: &BrokerTopic, column: &Column, record
 /// Rejects intervals that are valid as text but that the query engine cannot represent.
 fn check_representable(ty: &SqlType, value: Value) -> Result<Value> {
     if matches!(ty, SqlType::Interval | SqlType::Array(_)) {
-        crate::rows::to_scalar(ty, &value)?;
+        crate::rows::build(ty, 1, std::iter::once(&value))?;
     }
     Ok(value)
 }
@@ -106,9 +125,9 @@ fn parse_json_value(ty: &SqlType, json: &str) -> Result<Value> {
             _ => text::parse(ty, json),
         },
         (_, Some(b'"')) if !json.contains('\\') => text::parse(ty, &json[1..json.len() - 1]),
-        (_, Some(b'"' | b'n')) => match json_element_to_text(json)? {
-            Value::Text(unescaped) => text::parse(ty, &unescaped),
-            null => Ok(null),
+        (_, Some(b'"' | b'n')) => match Json::parse(json)? {
+            Json::Text(unescaped) => text::parse(ty, &unescaped),
+            _ => Ok(Value::Null),
         },
         _ => text::parse(ty, json),
     }

@@ -9,7 +9,7 @@ use super::expr::Scope;
 use super::node::{self, Node, built};
 use super::value::{Value, case};
 use super::{decimal, relation, window};
-use crate::pg::functions::{MAX, MIN, SUM_FUNCTION};
+use crate::read::{MAX, MIN, SUM};
 use atoll_model::SqlType;
 use atoll_sql::algebra::{self, AggregateCall, ColumnId, ExprKind, FunctionCall, Relation};
 use atoll_sql::catalog::{self, TypeId};
@@ -144,7 +144,7 @@ fn extreme(cx: &mut Context<'_>, value: Value, is_min: bool, collect: &mut Colle
 }
 
 fn sum(cx: &mut Context<'_>, value: &Value, collect: &mut Collect<'_>) -> Option<Value> {
-    let mut total = |form: &Form| collect(cx, SUM_FUNCTION.call(vec![value.cast(form)]));
+    let mut total = |form: &Form| collect(cx, SUM.call(vec![value.cast(form)]));
     match *value.form() {
         Form::Stored(SqlType::Int2 | SqlType::Int4) => Some(Value::bigint(total(&Form::Stored(SqlType::Int4)))),
         Form::Stored(SqlType::Int8) => sum(cx, &decimal::from_integer(value), collect),

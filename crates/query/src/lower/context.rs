@@ -3,7 +3,7 @@
 //! Invariant: the work for a query is bounded, however often its common tables are inlined or its subtrees are tried.
 
 use super::function::Functions;
-use atoll_model::Catalog;
+use crate::schema::Definitions;
 use atoll_sql::algebra::{self, ColumnId, CommonTable, CommonTableId, Relation};
 use atoll_sql::eval::{Constants, SessionCall};
 use atoll_sql::functions::Environment;
@@ -22,12 +22,14 @@ pub(super) type SharedEnvironment = Arc<dyn Environment + Send>;
 
 /// What one execution of a query is lowered with.
 pub(crate) struct Inputs<'a> {
-    pub(crate) catalog: &'a Catalog,
+    pub(crate) definitions: &'a Definitions,
     pub(crate) parameters: Arc<[Datum]>,
     pub(crate) environment: SharedEnvironment,
     pub(crate) session: &'a SessionCall<'a>,
     /// True if work can be pushed down to the site of one of the query's tables.
     pub(crate) reads_remote_site: bool,
+    /// True if the input of an aggregate without a translation is sorted, so that the evaluator holds only one group.
+    pub(crate) sorts_groups: bool,
 }
 
 pub(super) struct Context<'a> {

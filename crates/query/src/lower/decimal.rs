@@ -10,7 +10,11 @@ use atoll_sql::catalog::TypeId;
 use atoll_sql::types::Datum;
 use datafusion::arrow::array::AsArray;
 use datafusion::arrow::datatypes::{DataType, Decimal128Type, Int32Type};
-use datafusion::logical_expr::{ColumnarValue, Expr, Operator, Volatility, binary_expr, create_udf, lit};
+use datafusion::common::Result;
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, Operator, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility, binary_expr,
+    lit,
+};
 use std::sync::Arc;
 
 /// The number of integer digits that a result must have room for, unless it cannot need as many.
@@ -78,17 +82,36 @@ pub(super) fn display_scale(value: &Value) -> Option<Expr> {
     match layout(value)? {
         (digits, DisplayScale::Fixed) => Some(lit(i32::from(digits.scale))),
         (_, DisplayScale::Computed { .. }) => value.scale.clone(),
-        (Digits { scale, .. }, DisplayScale::Minimal) => {
-            let kernel = Arc::new(move |arguments: &[ColumnarValue]| {
-                let arrays = ColumnarValue::values_to_arrays(arguments)?;
-                let values = arrays[0].as_primitive::<Decimal128Type>();
-                let scales = values.unary::<_, Int32Type>(|value| datums::minimal_scale(value, scale).into());
-                Ok(ColumnarValue::Array(Arc::new(scales)))
-            });
-            let types = vec![Form::Decimal(Digits::widest(scale), DisplayScale::Minimal).arrow()];
-            let function = create_udf("min_scale", types, DataType::Int32, Volatility::Immutable, kernel);
-            Some(function.call(vec![value.expr.clone()]))
+        (_, DisplayScale::Minimal) => {
+            Some(ScalarUDF::from(MinimalScale(Signature::any(1, Volatility::Immutable))).call(vec![value.expr.clone()]))
         }
+    }
+}
+
+/// Returns the scale that each decimal has without its trailing zeros.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct MinimalScale(Signature);
+
+impl ScalarUDFImpl for MinimalScale {
+    fn name(&self) -> &str {
+        "min_scale"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.0
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(DataType::Int32)
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let array = args.args[0].to_array(args.number_rows)?;
+        let values = array.as_primitive::<Decimal128Type>();
+        let scale = values.scale();
+        Ok(ColumnarValue::Array(Arc::new(
+            values.unary::<_, Int32Type>(|value| datums::minimal_scale(value, scale).into()),
+        )))
     }
 }
 

@@ -20,6 +20,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 
 /// What a function returns for each value of its expression.
+#[derive(PartialEq)]
 pub(super) enum Output {
     Value(Codec),
     /// The comparison key.
@@ -104,7 +105,8 @@ impl ScalarUDFImpl for RowFunction {
 
 impl PartialEq for RowFunction {
     fn eq(&self, other: &Self) -> bool {
-        self.name == other.name
+        // Names are unique only within a query, and cached partial aggregates are found by their plans.
+        self.name == other.name && self.expr == other.expr && self.inputs == other.inputs && self.output == other.output
     }
 }
 

@@ -35,6 +35,8 @@ pub(crate) struct Part<'a> {
     pub(crate) columns: Vec<PartColumn>,
     /// True if the query reads no table outside this part.
     pub(crate) has_all_scans: bool,
+    /// True if the relation is the input of an aggregate, and is sorted by its keys.
+    pub(crate) is_grouped: bool,
 }
 
 /// A column of the algebra in the result of a [`Part`].
@@ -53,12 +55,15 @@ pub(crate) fn parts<'a>(plan: &'a algebra::Plan, inputs: Inputs<'_>) -> Vec<Part
     let mut common_tables = Vec::new();
     while let Some(relation) = pending.pop().filter(|_| cx.has_budget()) {
         let is_worthwhile = !source::is_streaming(relation) && !matches!(relation, Relation::Scan(_));
-        if let Some(part) = is_worthwhile.then(|| part(&mut cx, relation)).flatten() {
+        if let Some(part) = is_worthwhile.then(|| part(&mut cx, relation, &[])).flatten() {
             found.push(Part { has_all_scans: algebra::scans(relation).len() == all_scans, ..part });
             continue;
         }
         relation.for_each_subquery(&mut |query| pending.extend((!query.correlated).then_some(&*query.relation)));
         match relation {
+            Relation::Aggregate(input, aggregate) if let Some(part) = grouped_part(&mut cx, input, aggregate) => {
+                found.push(part)
+            }
             Relation::Filter(..) if uses_index(relation) => {}
             Relation::Join(join) if join.lateral || join.lookup => pending.push(&join.left),
             Relation::Recursion(recursion) => pending.push(&recursion.initial),
@@ -82,9 +87,22 @@ fn uses_index(relation: &Relation) -> bool {
     })
 }
 
-fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation) -> Option<Part<'a>> {
+/// Lowers the input of an aggregate, sorted by its keys. A sort can spill to disk, which the evaluator's groups cannot.
+fn grouped_part<'a>(cx: &mut Context<'_>, input: &'a Relation, aggregate: &algebra::Aggregate) -> Option<Part<'a>> {
+    let has_one_set =
+        matches!(aggregate.sets.as_slice(), [set] if !set.is_empty() && set.len() == aggregate.keys.len());
+    let keys = || aggregate.keys.iter().map(|(_, key)| key);
+    (cx.inputs.sorts_groups && has_one_set && !keys().any(algebra::Expr::is_volatile)).then_some(())?;
+    part(cx, input, &keys().collect::<Vec<_>>())
+}
+
+fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation, group_keys: &[&algebra::Expr]) -> Option<Part<'a>> {
     cx.begin_part();
-    let node = relation::closed(cx, relation)?.sorted();
+    let mut node = relation::closed(cx, relation)?;
+    let keys = group_keys.iter().map(|key| relation::value(cx, &mut node, key)).collect::<Option<Vec<_>>>()?;
+    let keys = node.keys(cx, &keys)?;
+    node.order.splice(..0, keys.into_iter().map(|key| key.sort(true, false)));
+    let node = node.sorted();
     let (mut exprs, mut columns) = (Vec::new(), Vec::new());
     for id in relation.columns() {
         // A scan omits the columns that nothing reads.
@@ -94,5 +112,5 @@ fn part<'a>(cx: &mut Context<'_>, relation: &'a Relation) -> Option<Part<'a>> {
     }
     let plan = node::project(node.plan, exprs)?;
     crate::read::check_complexity(&plan).ok()?;
-    Some(Part { relation, plan, columns, has_all_scans: false })
+    Some(Part { relation, plan, columns, has_all_scans: false, is_grouped: !group_keys.is_empty() })
 }

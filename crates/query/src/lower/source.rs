@@ -7,8 +7,9 @@ use super::context::{Context, SharedEnvironment};
 use super::node::{Node, built};
 use super::value::Value;
 use crate::read::{AtollTable, external, map_error};
+use crate::schema::Source;
 use crate::{row_id, rows};
-use atoll_model::{RelationId, Result, SqlType};
+use atoll_model::{Result, SqlType};
 use atoll_sql::algebra::{self, ExprKind, Relation};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::eval::{Detached, Execution};
@@ -34,8 +35,13 @@ const MAX_BATCH_BYTES: usize = 4 << 20;
 const MAX_PLANNING_POLLS: usize = 32;
 
 pub(super) fn scan(cx: &mut Context<'_>, scan: &algebra::Scan) -> Option<Node> {
-    let table = cx.inputs.catalog.tables.get(&RelationId(scan.table.oid)).filter(|_| scan.sample.is_none())?;
-    let name = TableReference::bare(cx.table_name(scan.alias.as_deref().unwrap_or(&table.name)));
+    let source = cx.inputs.definitions.source(&scan.table).ok().filter(|_| scan.sample.is_none())?;
+    let (table, fragment) = match &source {
+        Source::Table(table) => (table, None),
+        Source::Fragment(table, position) => (table, Some(*position)),
+        _ => return None,
+    };
+    let name = TableReference::bare(cx.table_name(scan.alias.as_deref().unwrap_or(&scan.table.name)));
     let mut read = BTreeSet::new();
     let mut column = |position: usize| {
         read.insert(position);
@@ -51,7 +57,7 @@ pub(super) fn scan(cx: &mut Context<'_>, scan: &algebra::Scan) -> Option<Node> {
         let (columns, types) = columns.map(|position| (column(position), table.columns[position].ty.clone())).unzip();
         values.push((scan.row_id, row_id(columns, types)));
     }
-    let mut node = leaf(name, Arc::new(AtollTable::new(table.clone(), None, true)), Some(read.into_iter().collect()))?;
+    let mut node = leaf(name, Arc::new(AtollTable::new(table.clone(), fragment)), Some(read.into_iter().collect()))?;
     node.define(cx, values).map(|()| node)
 }
 

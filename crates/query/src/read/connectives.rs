@@ -7,11 +7,20 @@
 //! opaque function. This rewrite runs after localization (the step that replaces tables with their fragments), so it
 //! does not change what is pushed down to sites.
 
-use crate::expressions;
-use crate::pg::functions::plain;
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
-use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{
+    BinaryExpr, ColumnarValue, Expr, LogicalPlan, Operator, ScalarUDF, Volatility, create_udf,
+};
+use std::sync::{Arc, LazyLock};
+
+/// Returns its argument.
+static OPAQUE: LazyLock<ScalarUDF> = LazyLock::new(|| {
+    let identity = Arc::new(|arguments: &[ColumnarValue]| Ok(arguments[0].clone()));
+    create_udf("opaque", vec![DataType::Boolean], DataType::Boolean, Volatility::Immutable, identity)
+});
 
 /// Returns the plan with AND and OR expressions wrapped in an opaque function, or `None` if the plan needs no change.
 ///
@@ -34,7 +43,15 @@ pub(super) fn hide_boolean_ordering(plan: &LogicalPlan) -> Result<Option<Logical
         return Ok(None);
     }
     let hidden = plan.clone().transform_up_with_subqueries(|node| {
-        if uses_order(&node) { expressions::map(node, wrap_connectives) } else { Ok(Transformed::no(node)) }
+        if !uses_order(&node) {
+            return Ok(Transformed::no(node));
+        }
+        // The nodes above refer to each result by its name.
+        let names = NamePreserver::new(&node);
+        node.map_expressions(|expr| {
+            let name = names.save(&expr);
+            Ok(wrap_connectives(expr)?.update_data(|expr| name.restore(expr)))
+        })
     })?;
     Ok(Some(hidden.data))
 }
@@ -42,7 +59,7 @@ pub(super) fn hide_boolean_ordering(plan: &LogicalPlan) -> Result<Option<Logical
 fn wrap_connectives(expr: Expr) -> Result<Transformed<Expr>> {
     let hidden = expr.transform_down(|expr| {
         Ok(match expr {
-            expr if is_connective(&expr) => Transformed::new(plain(expr), true, TreeNodeRecursion::Jump),
+            expr if is_connective(&expr) => Transformed::new(OPAQUE.call(vec![expr]), true, TreeNodeRecursion::Jump),
             expr if is_opaque(&expr) => Transformed::new(expr, false, TreeNodeRecursion::Jump),
             expr => Transformed::no(expr),
         })

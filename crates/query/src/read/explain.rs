@@ -2,28 +2,24 @@
 //!
 //! Invariant: without ANALYZE the text depends only on the plan, so tests can compare it.
 
-use super::engine::{Engine, PhysicalPlan};
+use super::engine::PhysicalPlan;
 use super::localize::Reduction;
 use super::properties::InputExec;
 use super::scan::FragmentScanExec;
 use super::sites::SiteQueryExec;
 use atoll_model::{Catalog, Error, ErrorKind, Result, SiteId};
-use atoll_ports::cluster::Transaction;
-use datafusion::execution::SessionState;
-use datafusion::logical_expr::LogicalPlan;
+use atoll_sql::syntax::tree::{OptionValue, UtilityOption};
 use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan};
-use datafusion::sql::sqlparser::ast::{AnalyzeFormatKind, UtilityOption};
-use futures::TryStreamExt;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The options of EXPLAIN.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ExplainOptions {
+pub struct ExplainOptions {
     /// Execute the statement and report actual statistics.
-    pub(crate) analyze: bool,
+    pub analyze: bool,
     /// Also show the logical plan.
     pub(crate) verbose: bool,
     /// Show estimated row counts.
@@ -37,37 +33,26 @@ pub(crate) struct ExplainOptions {
 }
 
 impl ExplainOptions {
-    /// Parses both forms: `EXPLAIN ANALYZE VERBOSE …` and `EXPLAIN (ANALYZE, FORMAT JSON, …)`.
+    /// Reads the options of a statement.
     ///
     /// # Errors
     /// `Syntax` for an unknown option, `InvalidParameterValue` for an invalid value.
-    pub(crate) fn parse(
-        analyze: bool,
-        verbose: bool,
-        format: Option<&AnalyzeFormatKind>,
-        options: Option<&[UtilityOption]>,
-    ) -> Result<Self> {
-        let mut out = ExplainOptions { analyze, verbose, costs: true, timing: true, summary: true, json: false };
-        let set_format = |name: &str, out: &mut ExplainOptions| match name.to_ascii_lowercase().as_str() {
-            "text" => {
-                out.json = false;
-                Ok(())
-            }
-            "json" => {
-                out.json = true;
-                Ok(())
-            }
-            other => Err(Error::unsupported(format!("EXPLAIN format \"{other}\" is not supported"))
-                .hint("Use FORMAT TEXT or FORMAT JSON.")),
-        };
-        if let Some(AnalyzeFormatKind::Keyword(f) | AnalyzeFormatKind::Assignment(f)) = format {
-            set_format(&f.to_string(), &mut out)?;
-        }
-        for option in options.unwrap_or_default() {
-            let name = option.name.value.to_ascii_lowercase();
-            let argument = option.arg.as_ref().map(|a| a.to_string().trim_matches('\'').to_ascii_lowercase());
+    pub fn parse(options: &[UtilityOption]) -> Result<Self> {
+        let mut out = ExplainOptions { costs: true, timing: true, summary: true, ..ExplainOptions::default() };
+        for UtilityOption { name, value, .. } in options {
+            let argument = value.as_ref().map(|value| match value {
+                OptionValue::String(text) => text.to_ascii_lowercase(),
+                other => other.to_string(),
+            });
             if name == "format" {
-                set_format(argument.as_deref().unwrap_or("text"), &mut out)?;
+                out.json = match argument.as_deref() {
+                    None | Some("text") => false,
+                    Some("json") => true,
+                    Some(other) => {
+                        return Err(Error::unsupported(format!("EXPLAIN format \"{other}\" is not supported"))
+                            .hint("Use FORMAT TEXT or FORMAT JSON."));
+                    }
+                };
                 continue;
             }
             let on = match argument.as_deref() {
@@ -103,37 +88,6 @@ struct SiteReads {
     fragments: Vec<String>,
     rows: usize,
     bytes: usize,
-}
-
-impl Engine {
-    /// Explains a bound, unoptimized plan.
-    ///
-    /// # Errors
-    /// Returns planning errors and, with ANALYZE, execution errors.
-    pub(crate) async fn explain(
-        &self,
-        state: &SessionState,
-        plan: &LogicalPlan,
-        txn: Arc<dyn Transaction>,
-        options: &ExplainOptions,
-    ) -> Result<Vec<String>> {
-        let started = Instant::now();
-        let optimized = self.optimize(state, plan)?;
-        let state = &self.with_subqueries(state, &optimized, &txn, &None);
-        let plan = self.plan(state, optimized, &txn, None).await?;
-        let planning = started.elapsed();
-        let mut execution = None;
-        if options.analyze {
-            let started = Instant::now();
-            let (_, mut stream) = self.start(state, plan.operators.clone())?;
-            let mut rows = 0;
-            while let Some(batch) = stream.try_next().await? {
-                rows += batch.num_rows();
-            }
-            execution = Some((started.elapsed(), rows));
-        }
-        Report { options, catalog: &txn.catalog(), steps: vec![(0, Step::Batches(plan))], planning, execution }.lines()
-    }
 }
 
 /// An operator of the row evaluator, or a whole plan of DataFusion.

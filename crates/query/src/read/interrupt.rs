@@ -23,34 +23,23 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::task::futures::TaskLocalFuture;
 
 /// The cancellation signal and deadline of a running statement.
 #[derive(Clone)]
-pub(crate) struct Interrupt {
+pub struct Interrupt {
     canceller: Arc<Canceller>,
     /// The time at which `statement_timeout` expires.
     deadline: Option<Instant>,
 }
 
-tokio::task_local! {
-    /// The interrupt of the statement that this task is planning. Planner states are shared, so they cannot carry it.
-    static PLANNING: Interrupt;
-}
-
 impl Interrupt {
     /// Creates an interrupt whose timeout starts now. Zero disables the timeout.
-    pub(crate) fn new(canceller: Arc<Canceller>, timeout: Duration) -> Self {
+    pub fn new(canceller: Arc<Canceller>, timeout: Duration) -> Self {
         Interrupt { canceller, deadline: (!timeout.is_zero()).then(|| Instant::now() + timeout) }
     }
 
-    /// Makes [`check_planning`] observe this interrupt while `work` runs.
-    pub(crate) fn scope<F: Future>(self, work: F) -> TaskLocalFuture<Interrupt, F> {
-        PLANNING.scope(self, work)
-    }
-
     /// Fails if the statement was cancelled or has timed out.
-    pub(crate) fn check(&self) -> Result<()> {
+    pub fn check(&self) -> atoll_model::Result<()> {
         let message = if self.canceller.is_cancelled() {
             "canceling statement due to user request"
         } else if self.deadline.is_some_and(|d| Instant::now() >= d) {
@@ -58,27 +47,24 @@ impl Interrupt {
         } else {
             return Ok(());
         };
-        Err(external(Error::new(ErrorKind::QueryCanceled, message)))
+        Err(Error::new(ErrorKind::QueryCanceled, message))
     }
-}
-
-/// Checks for an interrupt during planning. Does nothing outside [`Interrupt::scope`].
-///
-/// # Errors
-/// `QueryCanceled` (SQLSTATE 57014) if the statement was canceled or timed out.
-pub(crate) fn check_planning() -> Result<()> {
-    PLANNING.try_with(Interrupt::check).unwrap_or(Ok(()))
 }
 
 type Rule = Arc<dyn OptimizerRule + Send + Sync>;
 
-/// Makes optimizer rules call [`check_planning`] before each step.
-pub(super) fn interruptible_rules(rules: Vec<Rule>) -> Vec<Rule> {
-    rules.into_iter().map(|rule| Arc::new(InterruptibleRule(rule)) as Rule).collect()
+/// Makes optimizer rules check the interrupt before each step.
+pub(super) fn interruptible_rules(rules: Vec<Rule>, interrupt: &Interrupt) -> Vec<Rule> {
+    rules.into_iter().map(|rule| Arc::new(InterruptibleRule(rule, interrupt.clone())) as Rule).collect()
 }
 
-#[derive(Debug)]
-struct InterruptibleRule(Rule);
+struct InterruptibleRule(Rule, Interrupt);
+
+impl fmt::Debug for InterruptibleRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.0, f)
+    }
+}
 
 impl OptimizerRule for InterruptibleRule {
     fn name(&self) -> &str {
@@ -90,7 +76,7 @@ impl OptimizerRule for InterruptibleRule {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        check_planning()?;
+        self.1.check().map_err(external)?;
         self.0.rewrite(plan, config)
     }
 }
@@ -99,10 +85,7 @@ impl OptimizerRule for InterruptibleRule {
 ///
 /// # Errors
 /// Fails if a join cannot be rebuilt.
-pub(super) fn interruptible(
-    plan: Arc<dyn ExecutionPlan>,
-    interrupt: &Arc<Interrupt>,
-) -> Result<Arc<dyn ExecutionPlan>> {
+pub(super) fn interruptible(plan: Arc<dyn ExecutionPlan>, interrupt: &Interrupt) -> Result<Arc<dyn ExecutionPlan>> {
     plan.transform_up(|node| {
         if let Some(join) = node.downcast_ref::<NestedLoopJoinExec>() {
             let filter = join.filter().map(|f| {
@@ -130,7 +113,7 @@ pub(super) fn interruptible(
 /// An expression wrapper that checks the interrupt on every evaluation.
 struct InterruptibleExpr {
     inner: Arc<dyn PhysicalExpr>,
-    interrupt: Arc<Interrupt>,
+    interrupt: Interrupt,
 }
 
 impl fmt::Debug for InterruptibleExpr {
@@ -173,7 +156,7 @@ impl PhysicalExpr for InterruptibleExpr {
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
-        self.interrupt.check()?;
+        self.interrupt.check().map_err(external)?;
         self.inner.evaluate(batch)
     }
 

@@ -4,7 +4,7 @@
 //! Invariant: only row-by-row operators appear between the aggregate and its table, so each partial result depends only
 //! on its fragment.
 
-use super::sites::{final_phase, has_subquery_or_volatile_call, partial_phase};
+use super::sites::{final_phase, has_volatile_call, partial_phase};
 use super::{AtollTable, table_of};
 use datafusion::arrow::array::RecordBatch;
 use datafusion::common::Result;
@@ -23,7 +23,7 @@ pub(crate) struct PerFragmentAggregate {
 
 fn single_scanned_table(plan: &LogicalPlan) -> Option<&AtollTable> {
     match plan {
-        _ if has_subquery_or_volatile_call(plan) => None,
+        _ if has_volatile_call(plan) => None,
         LogicalPlan::TableScan(scan) if scan.fetch.is_none() => table_of(scan),
         LogicalPlan::Filter(filter) => single_scanned_table(&filter.input),
         LogicalPlan::Projection(projection) => single_scanned_table(&projection.input),
@@ -38,8 +38,7 @@ impl PerFragmentAggregate {
         let mut aggregates = vec![];
         plan.apply(|node| {
             if let LogicalPlan::Aggregate(aggregate) = node
-                && let Some(table) =
-                    single_scanned_table(&aggregate.input).filter(|_| !has_subquery_or_volatile_call(node))
+                && let Some(table) = single_scanned_table(&aggregate.input).filter(|_| !has_volatile_call(node))
                 && let Some(partial) = partial_phase(aggregate)?
             {
                 // Rename the columns, because grouping columns from different relations may have the same name.

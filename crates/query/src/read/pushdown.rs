@@ -16,6 +16,7 @@
 
 use super::properties::HideInputProperties;
 use datafusion::common::Result;
+use datafusion::common::config::{ConfigEntry, ConfigExtension, ExtensionOptions};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::config::ConfigOptions;
 use datafusion::physical_expr::projection::ProjectionExprs;
@@ -58,7 +59,27 @@ pub(super) fn rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct LargeReadMarker;
 
-crate::config_extension::impl_config_extension!(LargeReadMarker, "atoll_reads_much");
+impl ExtensionOptions for LargeReadMarker {
+    fn as_any(&self) -> &dyn std::any::Any {
+        self
+    }
+    fn as_any_mut(&mut self) -> &mut dyn std::any::Any {
+        self
+    }
+    fn cloned(&self) -> Box<dyn ExtensionOptions> {
+        Box::new(self.clone())
+    }
+    fn set(&mut self, key: &str, _: &str) -> Result<()> {
+        datafusion::common::config_err!("{key} is not an option")
+    }
+    fn entries(&self) -> Vec<ConfigEntry> {
+        vec![]
+    }
+}
+
+impl ConfigExtension for LargeReadMarker {
+    const PREFIX: &'static str = "atoll_large_read";
+}
 
 #[derive(Debug)]
 struct SafeProjectionPushdown(ProjectionPushdown);

@@ -2,33 +2,17 @@
 //!
 //! Invariant: no rule sees a functional dependency, and no condition moves to where it would apply to other rows.
 
-use super::conditions::SubqueriesAboveJoins;
 use super::dependencies::Forget;
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::push_down_filter::PushDownFilter;
-use datafusion::optimizer::{ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
+use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use std::sync::Arc;
-
-/// Returns the rules for the plans of DataFusion's SQL planner.
-pub(super) fn for_planner() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
-    let mut rules: Vec<Arc<dyn OptimizerRule + Send + Sync>> = vec![];
-    for rule in Optimizer::new().rules {
-        let uses_dependencies =
-            ["eliminate_duplicated_expr", "replace_distinct_aggregate", "eliminate_join", "optimize_projections"];
-        if uses_dependencies.contains(&rule.name()) {
-            rules.push(Arc::new(Forget));
-        }
-        rules.push(if rule.name() == SafePushDownFilter.name() { Arc::new(SafePushDownFilter) } else { rule });
-    }
-    rules.push(Arc::new(SubqueriesAboveJoins));
-    rules
-}
 
 /// Returns the rules for lowered plans, which have no subqueries and whose constants are folded. The simplifier is left
 /// out, because several of its rewrites ignore NULL or evaluate a guarded expression.
-pub(super) fn for_lowered_plans() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
+pub(super) fn all() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     use datafusion::optimizer as rules;
     vec![
         Arc::new(rules::optimize_unions::OptimizeUnions::new()),

@@ -6,7 +6,6 @@ use super::access::AccessPath;
 use super::localize::table_of;
 use super::predicate;
 use super::sites::site_query_rows;
-use crate::pg::catalogs::scans_system_table;
 use atoll_model::Table;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::{LogicalPlan, TableScan};
@@ -24,7 +23,6 @@ pub(super) fn reads_few_rows(plan: &LogicalPlan) -> bool {
             LogicalPlan::TableScan(scan) => estimate_scan_rows(scan),
             // A join without equality conditions compares all pairs of rows.
             LogicalPlan::Join(join) if join.on.is_empty() => None,
-            LogicalPlan::RecursiveQuery(_) | LogicalPlan::Unnest(_) | LogicalPlan::Extension(_) => None,
             _ => Some(0),
         };
         Ok(match rows.and_then(|rows| remaining.checked_sub(rows)) {
@@ -40,9 +38,6 @@ pub(super) fn reads_few_rows(plan: &LogicalPlan) -> bool {
 
 /// Estimates the rows that a scan reads. Returns `None` if unknown.
 fn estimate_scan_rows(scan: &TableScan) -> Option<u64> {
-    if scans_system_table(scan) {
-        return Some(0);
-    }
     let Some(table) = table_of(scan) else { return site_query_rows(scan) };
     let bound = table.bound.as_ref()?;
     let fragment_rows = |fragment_index: &usize| {

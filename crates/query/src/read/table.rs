@@ -41,8 +41,6 @@ pub(crate) struct AtollTable {
     /// If the query names a fragment instead of the table, the positions of that fragment and of the salted-key buckets
     /// within its bounds.
     pub(crate) fragments: Option<Vec<usize>>,
-    /// Positions of the visible columns.
-    pub(crate) visible: Arc<[usize]>,
     /// The binding set by localization.
     pub(crate) bound: Option<Binding>,
     schema: SchemaRef,
@@ -59,16 +57,11 @@ impl fmt::Debug for AtollTable {
 
 impl AtollTable {
     /// Creates an unbound table.
-    pub(crate) fn new(table: Arc<Table>, fragment: Option<usize>, show_hidden: bool) -> Self {
-        let visible: Arc<[usize]> =
-            (0..table.columns.len()).filter(|p| show_hidden || !table.columns[*p].hidden).collect();
-        let field = |p: &usize| {
-            let column = &table.columns[*p];
-            column.ty.field(&column.name, !column.not_null)
-        };
-        let schema = Arc::new(Schema::new(visible.iter().map(field).collect::<Vec<_>>()));
+    pub(crate) fn new(table: Arc<Table>, fragment: Option<usize>) -> Self {
+        let fields = table.columns.iter().map(|column| column.ty.field(&column.name, !column.not_null));
+        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let fragments = fragment.map(|index| table.fragments.with_buckets(index));
-        AtollTable { table, fragments, visible, bound: None, schema }
+        AtollTable { table, fragments, bound: None, schema }
     }
 
     /// Returns a bound copy of this table.
@@ -122,8 +115,8 @@ impl TableProvider for AtollTable {
             return Err(external(Error::internal(format!("table \"{}\" was not localized", self.table.name))));
         };
         let (columns, schema) = match projection {
-            Some(p) => (p.iter().map(|i| self.visible[*i]).collect(), Arc::new(self.schema.project(p)?)),
-            None => (self.visible.to_vec(), self.schema.clone()),
+            Some(p) => (p.clone(), Arc::new(self.schema.project(p)?)),
+            None => ((0..self.table.columns.len()).collect(), self.schema.clone()),
         };
         let statistics: Vec<_> = fragments
             .iter()

@@ -1,27 +1,19 @@
-//! Resources shared by all queries in a process: memory, spill space, planner rules and functions.
+//! Resources shared by all queries in a process: memory, spill space and planner rules.
 //!
 //! Invariant: a single pool bounds the total memory of all queries. When it is exhausted, sorts, joins and aggregates
 //! spill to disk or fail with SQLSTATE 53200.
 
-use super::apply::{self, ApplySubqueries};
-use super::asked_below::AskedBelow;
-use super::catalog::{DATABASE, PUBLIC};
-use super::equality::EqualByKey;
 use super::error::map_error;
-use super::guards::GuardedBranches;
-use super::overflow::CheckedArithmetic;
 use super::pushdown::LargeReadMarker;
 use super::sites::{MAX_SEMIJOIN_BYTES, MAX_SEMIJOIN_VALUES};
 use super::size::reads_few_rows;
-use crate::pg;
 use atoll_model::Result;
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval::MemoryPool;
-use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryReservation};
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
-use datafusion::execution::{FunctionRegistry, SessionState, SessionStateBuilder, TaskContext};
+use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
@@ -68,10 +60,11 @@ impl Default for WorkspaceOptions {
 #[derive(Clone)]
 pub struct Workspace {
     runtime: Arc<RuntimeEnv>,
-    /// Number of parallel tasks for a query that reads many rows.
-    parallelism: usize,
-    /// Rules, functions and configuration, without a catalog.
-    pub(super) template: Arc<SessionState>,
+    pub(super) memory_limit: usize,
+    /// The rules and the configuration for a plan that runs as one task.
+    pub(super) state: Arc<SessionState>,
+    /// The rules and the configuration for a plan that reads many rows.
+    parallel_state: Arc<SessionState>,
 }
 
 impl fmt::Debug for Workspace {
@@ -101,15 +94,10 @@ impl Workspace {
         let parallelism = if options.parallelism == 0 { cores } else { options.parallelism };
         let mut config = SessionConfig::new()
             .with_create_default_catalog_and_schema(false)
-            .with_default_catalog_and_schema(DATABASE, PUBLIC)
             .with_information_schema(false)
             .with_batch_size(options.batch_size)
             .with_target_partitions(1);
         let settings = config.options_mut();
-        settings.sql_parser.map_string_types_to_utf8view = false;
-        settings.sql_parser.parse_float_as_decimal = true;
-        // Keep subquery sorts. See the `order` module.
-        settings.sql_parser.enable_subquery_sort_elimination = false;
         // Do not give up repartitioning to preserve a scan's order. The order is still used for `ORDER BY key LIMIT n`.
         settings.optimizer.prefer_existing_sort = false;
         // If one of several aggregates has seen only NULLs, DataFusion 55 builds the dynamic filter from the other
@@ -120,29 +108,22 @@ impl Workspace {
         // Limit the build-side values that a join passes to its probe side.
         settings.optimizer.hash_join_inlist_pushdown_max_distinct_values = MAX_SEMIJOIN_VALUES;
         settings.optimizer.hash_join_inlist_pushdown_max_size = MAX_SEMIJOIN_BYTES;
-        let mut template = SessionStateBuilder::new_with_default_features()
+        let state = SessionStateBuilder::new()
             .with_config(config)
             .with_runtime_env(runtime.clone())
-            .with_type_planner(Arc::new(pg::casts::Types))
-            .with_optimizer_rules(super::interrupt::interruptible_rules(super::rules::for_planner()))
-            .with_analyzer_rule(Arc::new(CheckedArithmetic))
-            .with_analyzer_rule(Arc::new(pg::VectorArrays))
-            .with_analyzer_rule(Arc::new(super::any_array::ThreeValuedAny))
-            .with_analyzer_rule(Arc::new(AskedBelow))
-            .with_analyzer_rule(Arc::new(super::scalars::NullableScalarSubqueries))
-            .with_analyzer_rule(Arc::new(EqualByKey))
-            .with_analyzer_rule(Arc::new(ApplySubqueries))
-            .with_analyzer_rule(Arc::new(GuardedBranches))
-            .with_analyzer_rule(Arc::new(pg::in_lists::ListsApart))
+            .with_optimizer_rules(super::rules::all())
             .with_physical_optimizer_rules(super::pushdown::rules())
             .build();
-        template.register_udf(Arc::new(apply::array_function())).map_err(map_error)?;
-        // PostgreSQL's semantics for operators and literals take precedence over DataFusion's.
-        let mut builder = SessionStateBuilder::new_from_existing(template);
-        builder.expr_planners().get_or_insert_with(Vec::new).insert(0, pg::operators());
-        builder.analyzer().get_or_insert_default().rules.insert(0, Arc::new(pg::unknown::UnknownLiterals));
-        let template = builder.build();
-        Ok(Workspace { runtime, parallelism, template: Arc::new(template) })
+        let mut parallel_state = state.clone();
+        let settings = parallel_state.config_mut().options_mut();
+        settings.execution.target_partitions = parallelism;
+        settings.extensions.insert(LargeReadMarker);
+        Ok(Workspace {
+            runtime,
+            memory_limit: options.memory_limit,
+            state: Arc::new(state),
+            parallel_state: Arc::new(parallel_state),
+        })
     }
 
     /// Returns a share of the pool for the operators of the row evaluator.
@@ -154,22 +135,8 @@ impl Workspace {
     ///
     /// # Errors
     /// `NotSupported` if DataFusion cannot execute the plan.
-    pub(super) async fn create_physical_plan(
-        &self,
-        state: &SessionState,
-        plan: &LogicalPlan,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let parallel_state;
-        let state = if reads_few_rows(plan) {
-            state
-        } else {
-            let mut state = state.clone();
-            let options = state.config_mut().options_mut();
-            options.execution.target_partitions = self.parallelism;
-            options.extensions.insert(LargeReadMarker);
-            parallel_state = state;
-            &parallel_state
-        };
+    pub(super) async fn create_physical_plan(&self, plan: &LogicalPlan) -> Result<Arc<dyn ExecutionPlan>> {
+        let state = if reads_few_rows(plan) { &*self.state } else { &*self.parallel_state };
         let rewritten = super::connectives::hide_boolean_ordering(plan).map_err(map_error)?;
         let plan = rewritten.as_ref().unwrap_or(plan);
         let planner = state.query_planner();
@@ -192,15 +159,15 @@ impl Workspace {
     ///
     /// # Errors
     /// Returns errors from sites.
-    pub(super) fn start(&self, state: &SessionState, plan: Arc<dyn ExecutionPlan>) -> Result<(SchemaRef, BatchStream)> {
-        let mut config = state.config().clone();
+    pub(super) fn start(&self, plan: Arc<dyn ExecutionPlan>) -> Result<BatchStream> {
+        let mut config = self.state.config().clone();
         if plan_limit(&plan).is_some_and(|rows| rows <= SMALL_LIMIT_ROWS) {
             config = config.with_batch_size(SMALL_LIMIT_BATCH_SIZE);
         }
         // Functions are already resolved, so the context needs no function registry.
         let context = TaskContext::new(
             None,
-            state.session_id().to_owned(),
+            self.state.session_id().to_owned(),
             config,
             HashMap::new(),
             HashMap::new(),
@@ -209,7 +176,7 @@ impl Workspace {
             self.runtime.clone(),
         );
         let stream = execute_stream(plan, Arc::new(context)).map_err(map_error)?;
-        Ok((stream.schema(), stream.map_err(map_error).boxed()))
+        Ok(stream.map_err(map_error).boxed())
     }
 }
 

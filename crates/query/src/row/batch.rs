@@ -5,9 +5,10 @@
 
 use super::environment::StatementEnvironment;
 use super::plan::RowPlan;
-use super::{RunContext, functions, output};
+use super::{RunContext, output};
 use crate::lower::{self, PartColumn};
-use crate::read::{self, PhysicalPlan};
+use crate::read::{self, PhysicalPlan, Refresh};
+use crate::system::functions;
 use crate::{datums, rows};
 use atoll_macros::dyn_async;
 use atoll_model::{Error, Result, SqlType};
@@ -18,6 +19,7 @@ use atoll_sql::types::{Datum, Settings};
 use datafusion::arrow::array::{ArrayRef, RecordBatch};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 /// The planned parts of a query that have not been started.
@@ -33,26 +35,52 @@ struct Part {
     plan: PhysicalPlan,
     columns: Vec<PartColumn>,
     settings: Settings,
+    is_grouped: bool,
 }
 
 impl Parts {
     pub(super) async fn plan(plan: &RowPlan, cx: &RunContext, parameters: &[Datum]) -> Result<Parts> {
+        Parts::plan_with(plan, cx, parameters, false).await
+    }
+
+    /// Plans the parts. See [`lower::Inputs::sorts_groups`].
+    pub(super) async fn plan_with(
+        plan: &RowPlan,
+        cx: &RunContext,
+        parameters: &[Datum],
+        sorts_groups: bool,
+    ) -> Result<Parts> {
+        // Planning changes no rows, so the row evaluator can still run a statement on which DataFusion has panicked.
+        let planned = AssertUnwindSafe(Parts::lower(plan, cx, parameters, sorts_groups)).catch_unwind().await;
+        planned.unwrap_or_else(|_| Err(Error::internal("the batch executor could not plan the statement")))
+    }
+
+    async fn lower(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], sorts_groups: bool) -> Result<Parts> {
         let environment = StatementEnvironment::new(plan, cx);
         let settings = environment.settings.clone();
         let lowered = lower::parts(
             &plan.algebra,
             lower::Inputs {
-                catalog: &plan.catalog,
+                definitions: &plan.definitions,
+                sorts_groups,
                 parameters: parameters.into(),
                 environment: Arc::new(environment),
-                session: &|function, values| functions::call(plan, &*cx.session, function, values).now_or_never()?.ok(),
+                session: &|function, values| {
+                    functions::call(&cx.call_context(plan, &settings), function, values).now_or_never()?.ok()
+                },
                 reads_remote_site: plan.reads_remote_site(&*cx.cluster),
             },
         );
         let mut parts = Parts::default();
-        for lower::Part { relation, plan, columns, has_all_scans } in lowered {
-            let plan = cx.engine.plan_lowered(plan, &cx.txn, &cx.interrupt).await?;
-            parts.parts.insert(address(relation), Part { plan, columns, settings: settings.clone() });
+        let RunContext { engine, txn, interrupt, .. } = cx;
+        for lower::Part { relation, plan: logical, columns, has_all_scans, is_grouped } in lowered {
+            let mut logical = engine.optimize(logical, interrupt)?;
+            if let Some(partials) = &cx.partials {
+                let refresh = Refresh { engine, txn, identity: &plan.identity, interrupt };
+                logical = partials.substitute_partials(&refresh, logical).await?;
+            }
+            let plan = engine.plan(logical, txn, interrupt).await?;
+            parts.parts.insert(address(relation), Part { plan, columns, settings: settings.clone(), is_grouped });
             parts.cover_all_scans |= has_all_scans;
         }
         Ok(parts)
@@ -60,6 +88,15 @@ impl Parts {
 
     pub(super) fn is_empty(&self) -> bool {
         self.parts.is_empty()
+    }
+
+    /// Returns true if a part computes this input of an aggregate, sorted by the aggregate's keys.
+    pub(super) fn is_grouped(&self, input: &Relation) -> bool {
+        self.parts.get(&address(input)).is_some_and(|part| part.is_grouped)
+    }
+
+    pub(super) fn has_grouped(&self) -> bool {
+        self.parts.values().any(|part| part.is_grouped)
     }
 
     /// Returns the number of fragments that the parts read.
@@ -79,7 +116,7 @@ impl Parts {
     ) -> Option<(Vec<ColumnId>, Box<dyn TableRows>)> {
         let part = (!self.is_empty()).then(|| self.parts.remove(&address(relation)))??;
         let ids = part.columns.iter().map(|column| column.id).collect();
-        Some((ids, Box::new(PartRows { batches: cx.engine.start_lowered(&part.plan), part })))
+        Some((ids, Box::new(PartRows { batches: cx.engine.start(&part.plan), part })))
     }
 
     /// Starts a query that is a single part, if its batches can go to the client without becoming rows.
@@ -92,7 +129,7 @@ impl Parts {
         let part = (is_columnar && !plan.columns.is_empty()).then(|| self.parts.remove(&root))??;
         crate::metrics::record_statement(part.plan.fragments());
         let results = plan.columns.clone();
-        Some(cx.engine.start_lowered(&part.plan).map(move |batch| part.result(&batch?, &results)).boxed())
+        Some(cx.engine.start(&part.plan).map(move |batch| part.result(&batch?, &results)).boxed())
     }
 }
 

@@ -3,6 +3,7 @@
 //! Invariant: nothing is written until every row to update or delete is locked and known to be unchanged.
 
 use crate::row_id;
+use atoll_model::leaderless::Rules;
 use atoll_model::{Result, Row, Table, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
 use atoll_ports::site::{LockMode, LockWait, RowChange};
@@ -90,11 +91,7 @@ impl TableChanges {
     }
 
     async fn write(mut self, txn: &dyn Transaction, cluster: &dyn Cluster) -> Result<()> {
-        let hidden = self.table.columns.iter().position(|column| column.hidden);
-        if let Some(hidden) = hidden.filter(|_| !self.inserted.is_empty()) {
-            let first = cluster.sequences().row_ids(self.inserted.len() as u32);
-            self.inserted.iter_mut().zip(first..).for_each(|(row, id)| row[hidden] = Value::Int8(id));
-        }
+        assign_hidden_keys(&self.table, &mut self.inserted, cluster);
         // A row can refer to any other row of the same call, but not to one of a later call.
         let chunk_rows =
             if self.changed.is_empty() && !self.references(&self) { INSERT_CHUNK_ROWS } else { usize::MAX };
@@ -103,6 +100,7 @@ impl TableChanges {
             let Some(assigned) = assigned else { return Some(RowChange::Delete(old)) };
             let mut new = old.clone();
             assigned.into_iter().for_each(|(position, value)| new[position] = value);
+            normalize(&self.table, &mut new);
             Some(RowChange::Update { old, new })
         });
         let mut changes: Vec<RowChange> = changed.collect();
@@ -115,6 +113,21 @@ impl TableChanges {
                 return Ok(());
             }
         }
+    }
+}
+
+/// Gives new rows their keys, if the table has no primary key.
+pub(super) fn assign_hidden_keys(table: &Table, rows: &mut [Row], cluster: &dyn Cluster) {
+    if let Some(hidden) = table.columns.iter().position(|column| column.hidden).filter(|_| !rows.is_empty()) {
+        let first = cluster.sequences().row_ids(rows.len() as u32);
+        rows.iter_mut().zip(first..).for_each(|(row, id)| row[hidden] = Value::Int8(id));
+    }
+}
+
+/// Converts a row of a leaderless table to the form in which it is stored.
+pub(super) fn normalize(table: &Table, row: &mut Row) {
+    if let Some(rules) = Rules::of(table) {
+        rules.normalise(row);
     }
 }
 

@@ -2,17 +2,21 @@
 
 use super::RunContext;
 use super::plan::RowPlan;
+use crate::access::RandomGenerator;
 use crate::clock;
 use crate::read::Interrupt;
 use atoll_model::{Error, Result};
 use atoll_sql::functions::Environment;
 use atoll_sql::types::{Settings, TimestampTz};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 pub(super) struct StatementEnvironment {
     pub(super) settings: Settings,
     started_at: TimestampTz,
-    interrupt: Interrupt,
+    /// `None` outside a session, as is `random`.
+    interrupt: Option<Interrupt>,
+    random: Option<Arc<RandomGenerator>>,
     /// The number of checks for an interrupt after which the statement is stopped.
     budget: Option<AtomicI64>,
 }
@@ -21,7 +25,14 @@ impl StatementEnvironment {
     pub(super) fn new(plan: &RowPlan, cx: &RunContext) -> Self {
         let settings = plan.settings_at(cx.session.transaction_start());
         let started_at = TimestampTz::from_unix_micros(cx.started_at);
-        StatementEnvironment { settings, started_at, interrupt: cx.interrupt.clone(), budget: None }
+        let (interrupt, random) = (Some(cx.interrupt.clone()), Some(cx.session.random().clone()));
+        StatementEnvironment { settings, started_at, interrupt, random, budget: None }
+    }
+
+    /// Creates the environment of expressions that need no session. They cannot be interrupted.
+    pub(super) fn detached(settings: Settings) -> Self {
+        let started_at = TimestampTz::from_unix_micros(clock::now());
+        StatementEnvironment { settings, started_at, interrupt: None, random: None, budget: None }
     }
 
     pub(super) fn with_budget(self, checks: u32) -> Self {
@@ -47,11 +58,14 @@ impl Environment for StatementEnvironment {
     }
 
     fn random(&self) -> u64 {
-        rand::random()
+        self.random.as_ref().map_or_else(rand::random, |random| random.next_u64())
     }
 
-    /// Never called, because [`RowPlan::bind`] rejects `setseed`.
-    fn set_seed(&self, _: u64) {}
+    fn set_seed(&self, seed: u64) {
+        if let Some(random) = &self.random {
+            random.set_seed(seed);
+        }
+    }
 
     fn secure_random(&self, bytes: &mut [u8]) {
         rand::fill(bytes);
@@ -61,6 +75,6 @@ impl Environment for StatementEnvironment {
         if self.budget.as_ref().is_some_and(|budget| budget.fetch_sub(1, Ordering::Relaxed) <= 0) {
             return Err(Error::internal("the query has exceeded the budget of a small query"));
         }
-        self.interrupt.check().map_err(crate::read::map_error)
+        self.interrupt.as_ref().map_or(Ok(()), Interrupt::check)
     }
 }

@@ -16,19 +16,20 @@ use std::time::Instant;
 const MAX_INDENT: usize = 64;
 
 /// Explains a statement as it runs if it is large.
-pub(crate) async fn explain(
+pub async fn explain(
     plan: &Arc<RowPlan>,
     cx: RunContext,
     parameters: &[Datum],
     options: &ExplainOptions,
 ) -> Result<Vec<String>> {
     let started_at = Instant::now();
-    let uses_batches = cx.allows_batches && (plan.may_be_large || !plan.writes_or_locks());
+    // A small change runs on the row executor, but only the parts show its fragments and sites.
+    let uses_batches = cx.allows_batches && (!options.analyze || plan.may_be_large || !plan.writes_or_locks());
     let parts = if uses_batches { Parts::plan(plan, &cx, parameters).await? } else { Parts::default() };
     let (steps, planning, mut execution) = (steps(plan, &parts), started_at.elapsed(), None);
     if options.analyze {
         let rows = if plan.writes_or_locks() {
-            super::run_to_completion(plan, &cx, parameters).await?.len()
+            super::run_to_completion(plan, &cx, parameters).await?.count as usize
         } else {
             let batches = query::start(plan, &cx, parameters, parts);
             batches.try_fold(0, |rows, batch| std::future::ready(Ok(rows + batch.num_rows()))).await?

@@ -11,18 +11,18 @@ const SHORT_RUN: Duration = Duration::from_millis(1);
 const LARGE_RUNS: u32 = 16;
 
 #[derive(Default)]
-pub(crate) struct History {
+pub(super) struct History {
     was_short: AtomicBool,
     remaining_large_runs: AtomicU32,
 }
 
 impl History {
     /// Returns true if the last run was short, so the next one can run on its connection's thread.
-    pub(crate) fn is_likely_short(&self) -> bool {
+    pub(super) fn is_likely_short(&self) -> bool {
         self.was_short.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn record_duration(&self, duration: Duration) {
+    pub(super) fn record_duration(&self, duration: Duration) {
         self.was_short.store(duration < SHORT_RUN, Ordering::Relaxed);
     }
 
@@ -32,7 +32,7 @@ impl History {
     }
 
     /// Counts a run, and returns true if it should try to finish as a small query.
-    pub(crate) fn begin_run(&self) -> bool {
+    pub(super) fn begin_run(&self) -> bool {
         self.remaining_large_runs
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |runs| runs.checked_sub(1))
             .is_err()

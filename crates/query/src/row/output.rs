@@ -34,8 +34,12 @@ pub(super) fn is_full(rows: usize, bytes: usize) -> bool {
     rows >= MAX_CHUNK_ROWS || bytes >= MAX_CHUNK_BYTES
 }
 
-pub(super) fn row(plan: &RowPlan, row: &[Datum], settings: &Settings) -> Result<Row> {
-    row.iter().zip(&plan.columns).map(|(value, column)| datums::to_result(value, &column.ty, settings)).collect()
+pub(super) fn row<'v>(plan: &RowPlan, values: impl IntoIterator<Item = &'v Datum>, settings: &Settings) -> Result<Row> {
+    let mut row = Vec::with_capacity(plan.columns.len());
+    for (value, column) in values.into_iter().zip(&plan.columns) {
+        row.push(datums::to_result(value, &column.ty, settings)?);
+    }
+    Ok(row)
 }
 
 /// Returns true if [`row`] passes every value of a type in its text format.

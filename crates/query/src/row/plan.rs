@@ -3,155 +3,218 @@
 //! Invariant: a plan is valid for one catalog, one role and one time zone.
 
 use super::history::History;
-use super::schema::{CatalogSchema, Definitions};
-use super::suitability;
+use super::point::{self, Point};
+use super::sources::Sources;
+use super::stored_table::StoredTable;
+use super::{rounding, suitability};
+use crate::access::{FilterColumns, Identity};
 use crate::datums;
-use crate::privileges::Identity;
-use crate::read::FilterColumns;
-use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SiteId, SqlType, Table, Value};
+use crate::schema::{CatalogSchema, Definitions, Source};
+use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::session::ResultColumn;
-use atoll_sql::algebra::{self, Conversion, Expr, ExprKind, Relation, TableAccess};
+use atoll_sql::algebra::{self, Action, Command, Conversion, Expr, ExprKind, Relation, TableAccess};
 use atoll_sql::bind::Context;
 use atoll_sql::catalog::{TypeId, Volatility};
-use atoll_sql::syntax::{self, tree};
-use atoll_sql::types::{Datum, Settings};
+use atoll_sql::syntax::tree;
+use atoll_sql::types::{Datum, Settings, Type};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+/// How a statement is bound.
+#[derive(Clone, Default)]
+pub struct BindOptions<'a> {
+    /// The text that the statement was parsed from, for the positions of errors.
+    pub text: &'a str,
+    /// The parameter types that the client declared. The others are inferred.
+    pub declared_types: &'a [Option<SqlType>],
+    /// The table whose rows are [`RunContext::input`](super::RunContext::input).
+    pub input: Option<Arc<algebra::Table>>,
+    /// True for a statement of the server, which may write to a materialized view.
+    pub is_internal: bool,
+    /// True if ON CONFLICT handles each row as if it had a statement of its own, so that it can update a row twice.
+    pub allows_repeated_upserts: bool,
+}
+
+/// Produces the algebra, given the declared parameter types.
+type Bind<'a> = dyn Fn(Context<'_>, &[Option<TypeId>]) -> Result<algebra::Plan> + 'a;
+
+/// When a statement writes its changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WriteTiming {
+    AtEnd,
+    WhenBufferIsFull,
+    AfterEachRow,
+}
+
 /// A bound and optimized statement.
-pub(crate) struct RowPlan {
-    pub(super) algebra: algebra::Plan,
+pub struct RowPlan {
+    /// The operators.
+    pub algebra: algebra::Plan,
+    /// The definitions that the statement was bound with.
+    pub definitions: Arc<Definitions>,
+    /// The tables that the statement changes.
+    pub targets: Vec<Arc<Table>>,
+    /// True if the statement has a locking clause.
+    pub locks_rows: bool,
+    /// The result columns.
+    pub columns: Vec<ResultColumn>,
+    /// The types in which clients send the parameters.
+    pub parameter_types: Vec<SqlType>,
+    /// The parameter types that the client declared.
+    pub declared_types: Vec<Option<SqlType>>,
+    /// True if the statement calls a function that changes something or waits, so that it must run only once.
+    pub has_effects: bool,
+    /// True for a statement that may read enough rows to need the batch executor.
+    pub may_be_large: bool,
     pub(super) catalog: Arc<Catalog>,
     pub(super) identity: Identity,
     pub(super) settings: Settings,
-    /// The tables that the statement changes.
-    pub(super) targets: Vec<Arc<Table>>,
-    pub(crate) locks_rows: bool,
-    pub(crate) columns: Vec<ResultColumn>,
-    /// The types in which clients send the parameters.
-    pub(crate) parameter_types: Vec<SqlType>,
-    /// The parameter types that the client declared.
-    pub(crate) declared_types: Vec<Option<SqlType>>,
-    /// True if the statement calls a function that changes something or waits, so that it must run only once.
-    pub(crate) has_effects: bool,
-    /// True for a statement that may read enough rows to need the batch executor.
-    pub(crate) may_be_large: bool,
-    /// The sites of the tables that the statement reads.
-    sites: BTreeSet<SiteId>,
-    pub(crate) history: History,
-}
-
-/// The reason why a statement could not be bound.
-pub(crate) struct Rejection {
-    pub(crate) error: Error,
-    /// False if the statement may be valid, because it uses something that only the planner can read.
-    pub(crate) is_conclusive: bool,
+    pub(super) sources: Sources,
+    /// Present if the statement has ON CONFLICT, and true if it has DO UPDATE.
+    pub(super) updates_on_conflict: Option<bool>,
+    pub(super) writes_in_with: bool,
+    pub(super) write_timing: WriteTiming,
+    pub(super) point: Option<Point>,
+    pub(super) history: History,
+    /// True if the statement computes little, whatever its parameters are.
+    is_always_short: bool,
 }
 
 impl RowPlan {
-    /// Parses and binds the text of one query or change.
+    /// Binds a query or a change.
     ///
     /// # Errors
-    /// The binder's error, with a position in `sql`.
-    pub(crate) fn bind(
-        sql: &str,
-        definitions: &Definitions,
+    /// Those of the binder, and those for a relation that the statement cannot read, change or lock.
+    pub fn bind(
+        statement: &tree::Dml,
+        definitions: &Arc<Definitions>,
         identity: &Identity,
-        declared_types: &[Option<SqlType>],
-    ) -> Result<RowPlan, Rejection> {
-        let schema = CatalogSchema::new(definitions);
-        RowPlan::bind_in(&schema, sql, identity, declared_types).map_err(|error| {
-            let is_conclusive = !schema.has_omitted_relations() && error.kind() != ErrorKind::NotSupported;
-            Rejection { error, is_conclusive }
-        })
+        options: BindOptions<'_>,
+    ) -> Result<RowPlan> {
+        RowPlan::new(definitions, identity, options, &|context, declared| context.statement(statement, declared))
     }
 
-    fn bind_in(
-        schema: &CatalogSchema<'_>,
-        text: &str,
+    /// Binds expressions as a query with one row. They are converted as for assignments to `types`.
+    ///
+    /// # Errors
+    /// Those of the binder.
+    pub fn arguments(
+        exprs: &[tree::Expr],
+        types: &[Type],
+        definitions: &Arc<Definitions>,
         identity: &Identity,
-        declared_types: &[Option<SqlType>],
+        options: BindOptions<'_>,
     ) -> Result<RowPlan> {
-        let parsed = syntax::parse(text)?;
-        let [syntax::Parsed { statement: tree::Statement::Dml(statement), .. }] = parsed.as_slice() else {
-            return Err(Error::unsupported("the statement is not a query or a change"));
-        };
+        RowPlan::new(definitions, identity, options, &|context, declared| context.arguments(exprs, types, declared))
+    }
+
+    fn new(
+        definitions: &Arc<Definitions>,
+        identity: &Identity,
+        options: BindOptions<'_>,
+        bind: &Bind<'_>,
+    ) -> Result<RowPlan> {
+        let schema = options.input.into_iter().fold(CatalogSchema::new(definitions), CatalogSchema::with_input);
         let settings = Settings::with_zone(&identity.zone)?;
         let declared: Vec<Option<TypeId>> =
-            declared_types.iter().map(|ty| Some(datums::type_of(ty.as_ref()?).ok()?.id)).collect();
-        let mut algebra = Context { schema, settings: &settings, text }.statement(statement, &declared)?;
+            options.declared_types.iter().map(|ty| Some(datums::type_of(ty.as_ref()?).ok()?.id)).collect();
+        let mut algebra = bind(Context { schema: &schema, settings: &settings, text: options.text }, &declared)?;
+        rounding::round_assignments(&mut algebra.root, options.text)?;
         algebra.optimize();
-        let catalog = schema.catalog().clone();
-        let (mut targets, mut locks_rows) = (Vec::<Arc<Table>>::new(), false);
+        let (mut sources, mut targets) = (Sources::default(), Vec::<Arc<Table>>::new());
+        let (mut locks_rows, mut updates_on_conflict, mut changes) = (false, None, 0);
         for operator in algebra.root.operators() {
             match operator {
-                Relation::Modify(_, modify) if targets.iter().all(|table| table.id.0 != modify.table.oid) => {
-                    targets.push(writable_table(&catalog, &modify.table)?.clone());
+                Relation::Scan(scan) => sources.add_scan(&scan.table, definitions)?,
+                Relation::Modify(_, modify) => {
+                    changes += 1;
+                    let table = sources.add_target(modify, definitions, options.is_internal)?;
+                    if targets.iter().all(|target| target.id != table.id) {
+                        targets.push(table);
+                    }
+                    if let [(_, Action::Insert(_, Some(clause)))] = modify.actions.as_slice() {
+                        updates_on_conflict = updates_on_conflict.max(Some(clause.update.is_some()));
+                    }
                 }
                 Relation::Lock(_, locks) => {
-                    locks.iter().try_for_each(|lock| lockable_table(&catalog, &lock.table).map(drop))?;
+                    locks.iter().try_for_each(|lock| sources.add_lock(&lock.table, definitions))?;
                     locks_rows |= !locks.is_empty();
                 }
                 _ => {}
             }
         }
-        let parameter_type = |(index, ty): (usize, _)| match declared_types.get(index) {
+        let parameter_type = |(index, ty): (usize, _)| match options.declared_types.get(index) {
             Some(Some(declared)) => declared.without_second_digits(),
             _ => datums::parameter_type(ty),
         };
-        let tables = algebra.accesses.iter().filter_map(|access| catalog.tables.get(&RelationId(access.table.oid)));
-        let sites =
-            tables.flat_map(|table| &table.fragments).flat_map(|fragment| &fragment.replicas).copied().collect();
+        let point = Point::of(&algebra.root, &sources);
         let mut plan = RowPlan {
             columns: algebra.output.iter().flatten().map(datums::result_column).collect(),
             parameter_types: algebra.parameters.iter().enumerate().map(parameter_type).collect(),
-            declared_types: declared_types.to_vec(),
+            declared_types: options.declared_types.to_vec(),
+            catalog: definitions.catalog().clone(),
+            definitions: definitions.clone(),
             identity: identity.clone(),
             has_effects: false,
             may_be_large: false,
-            sites,
+            writes_in_with: changes > usize::from(algebra.command != Command::Select),
+            write_timing: WriteTiming::AtEnd,
             history: History::default(),
+            is_always_short: point.is_some() || point::is_short_insert(&algebra.root),
+            point,
             algebra,
-            catalog,
             settings,
+            sources,
             targets,
             locks_rows,
+            updates_on_conflict,
         };
-        // The planner's `random()` would not follow the seed.
-        if plan.any_call(|call| call.function.name == "setseed") {
-            return Err(Error::unsupported("function setseed(double precision) is not supported"));
+        plan.has_effects = plan.any_call(|call| match call.function.name {
+            "setseed" => true,
+            "uuidv7" => false,
+            _ => call.code.is_none() && call.function.volatility == Volatility::Volatile,
+        });
+        plan.may_be_large = plan.point.is_none() && suitability::may_be_large(&plan);
+        let repeats_upserts = options.allows_repeated_upserts && updates_on_conflict == Some(true);
+        if suitability::can_write_early(&plan, repeats_upserts) {
+            plan.write_timing = if repeats_upserts { WriteTiming::AfterEachRow } else { WriteTiming::WhenBufferIsFull };
         }
-        plan.has_effects =
-            plan.any_call(|call| call.code.is_none() && call.function.volatility == Volatility::Volatile);
-        plan.may_be_large = suitability::may_be_large(&plan);
         Ok(plan)
     }
 
     /// Returns true if the plan is valid for this catalog and session.
-    pub(crate) fn is_valid_for(&self, catalog: &Arc<Catalog>, identity: &Identity) -> bool {
+    pub fn is_valid_for(&self, catalog: &Arc<Catalog>, identity: &Identity) -> bool {
         Arc::ptr_eq(catalog, &self.catalog) && self.identity == *identity
     }
 
-    /// Returns true if the row executor runs the statement even though the planner could.
-    pub(crate) fn is_preferred(&self) -> bool {
-        suitability::is_preferred(self)
+    /// Returns true if [`run_point`](super::run_point) can run the statement.
+    pub fn is_point(&self) -> bool {
+        self.point.is_some()
     }
 
-    pub(crate) fn writes(&self) -> bool {
+    /// Returns true if the next run is unlikely to delay the other connections of its thread.
+    pub fn is_likely_short(&self) -> bool {
+        self.is_always_short || (self.sources.are_all_stored() && self.history.is_likely_short())
+    }
+
+    /// Returns true if the statement changes a table.
+    pub fn writes(&self) -> bool {
         !self.targets.is_empty()
     }
 
-    pub(crate) fn writes_or_locks(&self) -> bool {
+    /// Returns true if the statement changes a table or locks rows.
+    pub fn writes_or_locks(&self) -> bool {
         self.writes() || self.locks_rows
     }
 
-    pub(crate) fn returns_rows(&self) -> bool {
+    /// Returns true for a query, and for a change with RETURNING.
+    pub fn returns_rows(&self) -> bool {
         self.algebra.output.is_some()
     }
 
     /// Returns true if a cursor has read all rows before it locks the first. Later statements then do not affect it.
-    pub(crate) fn reads_before_locking(&self) -> bool {
+    pub fn reads_before_locking(&self) -> bool {
         self.locks_rows && algebra::scans(&self.algebra.root).len() == 1 && {
             let operators = self.algebra.root.operators();
             let is_simple = |operator: &&Relation| {
@@ -163,31 +226,20 @@ impl RowPlan {
     }
 
     /// Returns each use of a table or view.
-    pub(crate) fn accesses(&self) -> &[TableAccess] {
+    pub fn accesses(&self) -> &[TableAccess] {
         &self.algebra.accesses
     }
 
     /// Returns the tables that a query reads, or `None` if its result can also depend on something else.
-    pub(crate) fn dependencies(&self) -> Option<BTreeSet<RelationId>> {
-        let varies = self.any_expr(varies);
+    pub fn dependencies(&self) -> Option<BTreeSet<RelationId>> {
+        let varies = self.any_expr(varies) || !self.sources.are_all_stored();
         let scans = algebra::scans(&self.algebra.root);
         let is_repeatable = !varies && !self.writes_or_locks() && scans.iter().all(|(scan, _)| scan.sample.is_none());
         is_repeatable.then(|| scans.iter().map(|(scan, _)| RelationId(scan.table.oid)).collect())
     }
 
-    /// Returns true if the statement has a `numeric` value, for which the planner has only 38 digits.
-    pub(crate) fn computes_numerics(&self) -> bool {
-        self.algebra.column_types.iter().any(|ty| ty.id == TypeId::NUMERIC)
-            || self.any_expr(|expr| expr.ty.id == TypeId::NUMERIC)
-    }
-
-    /// Returns true if the statement calls a volatile function.
-    pub(crate) fn is_volatile(&self) -> bool {
-        self.algebra.root.is_volatile()
-    }
-
     /// Returns true if clients send a parameter in its own type.
-    pub(crate) fn is_sent_as_itself(&self, index: usize) -> bool {
+    pub fn is_sent_as_itself(&self, index: usize) -> bool {
         self.parameter_types[index].pg_oid() == self.algebra.parameters[index].id.oid()
     }
 
@@ -195,9 +247,10 @@ impl RowPlan {
     ///
     /// # Errors
     /// The input errors of the plan's types.
-    pub(crate) fn parameters(&self, values: &[Value], types: &[SqlType], now: i64) -> Result<Vec<Datum>> {
+    pub fn parameters(&self, values: &[Value], types: &[SqlType], now: i64) -> Result<Vec<Datum>> {
         if values.len() < self.algebra.parameters.len() {
-            return Err(crate::dml::params::undefined(values.len()));
+            let message = format!("there is no parameter ${}", values.len() + 1);
+            return Err(Error::new(ErrorKind::UndefinedParameter, message));
         }
         let settings = self.settings_at(now);
         let parameters = values.iter().zip(types).zip(&self.algebra.parameters);
@@ -210,11 +263,12 @@ impl RowPlan {
     }
 
     /// Returns true if work can be pushed down to the site of one of the statement's tables.
-    pub(crate) fn reads_remote_site(&self, cluster: &dyn Cluster) -> bool {
-        self.sites.iter().any(|site| cluster.sites().supports_query_pushdown(*site))
+    pub fn reads_remote_site(&self, cluster: &dyn Cluster) -> bool {
+        self.sources.sites.iter().any(|site| cluster.sites().supports_query_pushdown(*site))
     }
 
-    pub(crate) fn filter_columns(&self) -> Vec<FilterColumns> {
+    /// Returns the columns by which the statement filters its tables.
+    pub fn filter_columns(&self) -> Vec<FilterColumns> {
         FilterColumns::collect(&self.algebra.root, &self.catalog)
     }
 
@@ -222,8 +276,16 @@ impl RowPlan {
         self.any_expr(|expr| matches!(&expr.kind, ExprKind::Call(call) if test(call)))
     }
 
-    pub(super) fn table(&self, table: &algebra::Table) -> Result<&Arc<Table>> {
-        stored_table(&self.catalog, table)
+    /// Returns the source of a table that the statement scans or changes.
+    ///
+    /// # Errors
+    /// XX000 for any other table.
+    pub fn source(&self, table: &algebra::Table) -> Result<&Source> {
+        self.sources.source(table)
+    }
+
+    pub(super) fn table(&self, table: &algebra::Table) -> Result<&Arc<StoredTable>> {
+        self.sources.stored(table)
     }
 
     /// Returns true if `test` holds for an expression anywhere in the statement.
@@ -252,30 +314,4 @@ fn varies(expr: &Expr) -> bool {
         ExprKind::Convert(Conversion::ViaText, _) => is_time(expr.ty.id) || expr.ty.row.is_some(),
         _ => false,
     }
-}
-
-fn stored_table<'c>(catalog: &'c Catalog, table: &algebra::Table) -> Result<&'c Arc<Table>> {
-    let missing = || Error::internal(format!("table \"{}\" is not in the catalog of its plan", table.name));
-    catalog.tables.get(&RelationId(table.oid)).ok_or_else(missing)
-}
-
-fn lockable_table<'c>(catalog: &'c Catalog, table: &algebra::Table) -> Result<&'c Arc<Table>> {
-    let table = stored_table(catalog, table)?;
-    if table.leaderless().is_some() {
-        return Err(Error::unsupported(format!(
-            "this statement is not supported on leaderless table \"{}\"",
-            table.name
-        )));
-    }
-    Ok(table)
-}
-
-fn writable_table<'c>(catalog: &'c Catalog, table: &algebra::Table) -> Result<&'c Arc<Table>> {
-    let table = lockable_table(catalog, table)?;
-    if catalog.materialized(&table.name).is_some() {
-        let message = format!("cannot change materialized view \"{}\"", table.name);
-        return Err(Error::new(ErrorKind::WrongObjectType, message)
-            .hint("Use REFRESH MATERIALIZED VIEW to update its contents."));
-    }
-    Ok(table)
 }

@@ -12,10 +12,12 @@ use super::environment::StatementEnvironment;
 use super::output::{self, Chunk, ChunkSink};
 use super::plan::RowPlan;
 use super::{RunContext, Usage};
-use atoll_model::{ErrorKind, Result, Row, Value};
+use atoll_model::{Error, ErrorKind, Result, Row, Value};
+use atoll_ports::cluster::FragmentRef;
 use atoll_ports::session::BatchStream;
 use atoll_sql::eval;
 use atoll_sql::types::Datum;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
 
@@ -42,15 +44,70 @@ pub(crate) async fn run_small(plan: &RowPlan, cx: &RunContext, parameters: &[Dat
 
 /// Runs a query in batches as far as possible, and waits for its first rows.
 pub(crate) async fn run_large(plan: Arc<RowPlan>, cx: RunContext, parameters: Vec<Datum>) -> Result<BatchStream> {
-    let start = |parts| first_rows(start(&plan, &cx, &parameters, parts));
-    let result = match Parts::plan(&plan, &cx, &parameters).await {
-        Ok(parts) if parts.is_empty() || plan.has_effects => return start(parts).await,
-        Ok(parts) => start(parts).await,
-        Err(error) => Err(error),
+    with_parts(&plan, &cx, &parameters, |parts| first_rows(start(&plan, &cx, &parameters, parts)).boxed()).await
+}
+
+/// Runs a query of any size that neither writes nor locks, and returns all its rows.
+///
+/// # Errors
+/// Those of the query, and 53200 if the rows do not fit in memory.
+pub async fn query_rows(plan: &Arc<RowPlan>, cx: &RunContext, parameters: &[Datum]) -> Result<Vec<Vec<Datum>>> {
+    if plan.writes() {
+        return Err(Error::unsupported("data-modifying statements in WITH are not supported here"));
+    }
+    if cx.partials.is_some() {
+        // The fragments are read one after another, but their snapshots must be taken together.
+        for table in plan.dependencies().iter().flatten().filter_map(|id| plan.catalog.tables.get(id)) {
+            for position in 0..table.fragments.len() {
+                cx.txn.site_for_read(&FragmentRef { table: table.clone(), position });
+            }
+        }
+    }
+    let run = |parts| all_rows(plan, cx, parameters, parts).boxed();
+    if plan.may_be_large && cx.allows_batches {
+        with_parts(plan, cx, parameters, run).await
+    } else {
+        run(Parts::default()).await
+    }
+}
+
+async fn all_rows(plan: &RowPlan, cx: &RunContext, parameters: &[Datum], parts: Parts) -> Result<Vec<Vec<Datum>>> {
+    let environment = StatementEnvironment::new(plan, cx);
+    let mut backend = TransactionBackend::new(plan, cx, false);
+    backend.set_parts(parts);
+    let mut execution = eval::Execution::new(&plan.algebra, parameters, &mut backend, &environment)?;
+    // The rows fill a table, so they may exceed the size of an ordinary result.
+    let limit = cx.engine.memory_limit().saturating_mul(2).max(super::MAX_BUFFERED_BYTES);
+    let (mut rows, mut usage) = (Vec::new(), Usage::up_to(limit));
+    while let Some(row) = execution.next_row().await? {
+        usage.add_bytes(row.iter().map(Datum::memory_size).sum())?;
+        rows.push(row);
+    }
+    Ok(rows)
+}
+
+/// Calls `run` with the parts of a query, and once more with other parts if that may avoid its error.
+async fn with_parts<'a, T>(
+    plan: &RowPlan,
+    cx: &RunContext,
+    parameters: &[Datum],
+    run: impl Fn(Parts) -> BoxFuture<'a, Result<T>>,
+) -> Result<T> {
+    let (result, has_parts) = match Parts::plan(plan, cx, parameters).await {
+        Ok(parts) if plan.has_effects => return run(parts).await,
+        Ok(parts) if parts.is_empty() => (run(parts).await, false),
+        Ok(parts) => (run(parts).await, true),
+        Err(error) => (Err(error), true),
     };
     match result {
-        Err(error) if batch::may_be_own_limit(&error) => {
-            start(Parts::default()).await.map_err(|second| super::better_error(error, second))
+        Err(error) if has_parts && batch::may_be_own_limit(&error) => {
+            run(Parts::default()).await.map_err(|second| super::better_error(error, second))
+        }
+        Err(error) if error.kind() == ErrorKind::OutOfMemory => {
+            match Parts::plan_with(plan, cx, parameters, true).await {
+                Ok(parts) if parts.has_grouped() => run(parts).await,
+                _ => Err(error),
+            }
         }
         result => result,
     }

@@ -3,7 +3,7 @@
 //! Invariant: the parts of a scan are disjoint, and cover every row that satisfies the request's restrictions.
 
 use super::Usage;
-use super::schema::visible_positions;
+use super::stored_table::StoredTable;
 use crate::datums;
 use crate::read::{AccessPath, narrow_domain};
 use crate::row_id;
@@ -15,13 +15,14 @@ use atoll_ports::session::BatchStream;
 use atoll_ports::site::{self, KeyRange};
 use atoll_sql::algebra::Order;
 use atoll_sql::eval::{Restriction, ScanRequest, StoredRow, TableRows, TableSize};
+use datafusion::arrow::array::RecordBatch;
 use futures::TryStreamExt;
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
-const MIN_BATCH_ROWS: usize = 32;
+const MIN_BATCH_ROWS: usize = 16;
 const MAX_BATCH_ROWS: usize = 1024;
 /// Maximum number of parts that are merged to produce an order. The rows of more parts are sorted instead.
 const MAX_MERGED_PARTS: usize = 64;
@@ -40,10 +41,10 @@ pub(super) fn size(cluster: &dyn Cluster, table: &Table) -> TableSize {
 }
 
 /// Returns the values that the restrictions allow in each column.
-pub(super) fn domains(table: &Table, restrictions: &[(usize, Restriction)]) -> Domains {
-    let (positions, mut domains) = (visible_positions(table), Domains::new());
+pub(super) fn domains(table: &StoredTable, restrictions: &[(usize, Restriction)]) -> Domains {
+    let mut domains = Domains::new();
     for (index, restriction) in restrictions {
-        let column = &table.columns[positions[*index]];
+        let column = table.column(*index);
         let stored = |value| datums::equal_stored(value, &column.ty);
         let bound = |value, inclusive: bool| {
             stored(value).map_or(Bound::Unbounded, if inclusive { Bound::Included } else { Bound::Excluded })
@@ -88,7 +89,8 @@ struct Reader {
     table: Arc<Table>,
     /// The positions that are read: the requested columns, then the key if rows need an ID, then the sort columns.
     positions: Vec<usize>,
-    types: Vec<SqlType>,
+    /// The same positions in ascending order and without duplicates, as a site returns them.
+    scanned: Vec<usize>,
     requested: usize,
     identifies_rows: bool,
     index: Option<IndexId>,
@@ -115,11 +117,11 @@ impl TableScan {
     pub(super) fn start(
         txn: &Arc<dyn Transaction>,
         cluster: &dyn Cluster,
-        table: &Arc<Table>,
+        stored: &StoredTable,
         request: &ScanRequest<'_>,
         is_eager: bool,
     ) -> TableScan {
-        let (visible, domains) = (visible_positions(table), domains(table, &request.restrictions));
+        let (table, visible, domains) = (&stored.table, &stored.visible, domains(stored, &request.restrictions));
         let has_long_list = domains.iter().any(|(_, domain)| matches!(domain, Domain::Values(list) if list.len() > 1));
         let lookups = if has_long_list { size(cluster, table).rows / ROWS_PER_LOOKUP } else { 0 };
         let max_ranges = lookups.clamp(MIN_RANGE_LIMIT, MAX_RANGE_LIMIT) as usize;
@@ -127,7 +129,7 @@ impl TableScan {
         let mut access = AccessPath::choose_within(table, &domains, u64::MAX, max_ranges);
         let order: Vec<(usize, Order)> = request.order.iter().map(|(index, order)| (visible[*index], *order)).collect();
         let direction = ordered_access(table, &domains, &order, request.expected_rows.is_some(), &mut access);
-        let fragments = table.reduce(&domains);
+        let fragments = stored.reduce(&domains);
         let parts = parts(table, &access, &fragments);
         let direction = direction.filter(|_| parts.len() <= MAX_MERGED_PARTS);
         let mut touched: Vec<usize> = parts.iter().map(|part| part.fragment).collect();
@@ -137,14 +139,17 @@ impl TableScan {
         }
 
         let mut positions: Vec<usize> = request.columns.iter().map(|index| visible[*index]).collect();
-        positions.extend(if request.identifies_rows { table.key_positions() } else { Vec::new() });
+        positions.extend(stored.key.iter().filter(|_| request.identifies_rows));
         let first_sort_column = positions.len();
         positions.extend(order.iter().map(|(position, _)| *position).filter(|_| direction.is_some()));
         let order = (first_sort_column..positions.len()).collect();
+        let mut scanned = positions.clone();
+        scanned.sort_unstable();
+        scanned.dedup();
         let reader = Reader {
             txn: txn.clone(),
             table: table.clone(),
-            types: positions.iter().map(|position| table.columns[*position].ty.clone()).collect(),
+            scanned,
             positions,
             requested: request.columns.len(),
             identifies_rows: request.identifies_rows,
@@ -204,6 +209,7 @@ impl TableRows for TableScan {
         loop {
             let batch = self.read().await?;
             let is_last = batch.is_empty() || !self.is_eager;
+            rows.reserve(batch.len());
             for (fragment, row) in batch {
                 usage.add(&row)?;
                 rows.push(self.reader.convert(fragment, row)?);
@@ -226,17 +232,13 @@ impl Reader {
                     part.rows.extend(row.map(|row| self.positions.iter().map(|at| row[*at].clone()).collect()));
                 }
                 PartState::Unopened(range) => {
-                    let (columns, &Reader { index, reverse, batch_size, .. }) = (self.distinct_positions(), self);
+                    let (columns, &Reader { index, reverse, batch_size, .. }) = (self.scanned.clone(), self);
                     let request = site::ScanRequest { columns, index, range, reverse, limit: None, batch_size };
                     part.state = PartState::Open(self.txn.scan(&fragment, request)?.1);
                 }
                 PartState::Open(mut batches) => {
                     let Some(batch) = batches.try_next().await? else { return Ok(false) };
-                    let read = self.distinct_positions();
-                    let offsets: Vec<usize> =
-                        self.positions.iter().filter_map(|at| read.binary_search(at).ok()).collect();
-                    let batch = batch.project(&offsets).map_err(|error| crate::read::map_error(error.into()))?;
-                    part.rows = rows::from_batch(&batch, &self.types)?.into();
+                    part.rows = self.rows_of(&batch)?.into();
                     part.state = PartState::Open(batches);
                 }
                 PartState::Finished => return Ok(false),
@@ -245,21 +247,26 @@ impl Reader {
         Ok(true)
     }
 
-    fn distinct_positions(&self) -> Vec<usize> {
-        let mut positions = self.positions.clone();
-        positions.sort_unstable();
-        positions.dedup();
-        positions
+    fn rows_of(&self, batch: &RecordBatch) -> Result<Vec<Row>> {
+        let mut rows: Vec<Row> = (0..batch.num_rows()).map(|_| Vec::with_capacity(self.positions.len())).collect();
+        for position in &self.positions {
+            let ty = &self.table.columns[*position].ty;
+            let array = rows::cast_to_sql_type(batch.column(self.scanned.partition_point(|at| at < position)), ty)?;
+            for (index, row) in rows.iter_mut().enumerate() {
+                row.push(rows::read(&array, index, ty)?);
+            }
+        }
+        Ok(rows)
     }
 
     fn convert(&self, fragment: usize, row: Row) -> Result<StoredRow> {
         let key = || &row[self.requested..self.requested + self.table.key.len()];
         let id = self.identifies_rows.then(|| row_id::encode(fragment, key())).transpose()?;
-        let requested = row.into_iter().zip(&self.types).take(self.requested);
-        Ok(StoredRow {
-            id,
-            values: requested.map(|(value, ty)| datums::from_stored(value, ty)).collect::<Result<_>>()?,
-        })
+        let mut values = Vec::with_capacity(self.requested);
+        for (value, position) in row.into_iter().zip(&self.positions[..self.requested]) {
+            values.push(datums::from_stored(value, &self.table.columns[*position].ty)?);
+        }
+        Ok(StoredRow { id, values })
     }
 }
 

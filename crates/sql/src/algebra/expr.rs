@@ -113,7 +113,8 @@ impl FunctionCall {
         let is_integer = |ty| matches!(ty, TypeId::INT2 | TypeId::INT4 | TypeId::INT8);
         // Row values with different field types have different keys, but comparing them is an error.
         let is_record = matches!(left, TypeId::RECORD | TypeId::RECORD_ARRAY);
-        let has_same_keys = (left == right && !is_record) || (is_integer(left) && is_integer(right));
+        let is_name = matches!((left, right), (TypeId::NAME, TypeId::TEXT) | (TypeId::TEXT, TypeId::NAME));
+        let has_same_keys = (left == right && !is_record) || is_name || (is_integer(left) && is_integer(right));
         Some(self.function.implementation)
             .filter(|name| has_same_keys && matches!(*name, "=" | "<" | "<=" | ">" | ">="))
     }

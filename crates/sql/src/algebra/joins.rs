@@ -123,6 +123,10 @@ fn reach(mut relation: &Relation, conditions: &[&Expr]) -> Reach {
     let mut conditions = conditions;
     loop {
         if let Some((scan, mut own)) = filtered_scan(relation) {
+            // A table without any index, such as the events of a consumer, is best read first.
+            if scan.table.indexes.is_empty() {
+                return Reach::Key;
+            }
             own.extend(conditions);
             return Reach::of(&scan.table, &bounds(scan, &own, &mut |_| true));
         }

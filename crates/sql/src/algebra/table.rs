@@ -1,7 +1,8 @@
 //! What the binder and the evaluator know about a table or view.
 
 use crate::syntax::tree::{self, Name};
-use crate::types::{Field, RowType, Type};
+use crate::types::{Datum, Field, RowType, Settings, Type};
+use atoll_model::{Error, ErrorKind};
 use std::sync::Arc;
 
 /// The definition of a table or view.
@@ -35,6 +36,25 @@ impl Table {
     pub fn row_type(&self) -> Type {
         let fields = self.columns.iter().map(|column| Field { name: column.name.clone(), ty: column.ty.clone() });
         Type::record(Arc::new(RowType { fields: fields.collect() }))
+    }
+
+    /// Returns the error for a row that has NULL in the NOT NULL column at `index`.
+    pub fn not_null_violation(&self, index: usize, row: &[Datum], settings: &Settings) -> Error {
+        let (column, table) = (&self.columns[index].name, &self.name);
+        let message = format!("null value in column \"{column}\" of relation \"{table}\" violates not-null constraint");
+        self.with_failing_row(Error::new(ErrorKind::NotNullViolation, message), row, settings)
+    }
+
+    /// Returns the error for a row that violates a CHECK constraint.
+    pub fn check_violation(&self, name: &str, row: &[Datum], settings: &Settings) -> Error {
+        let message = format!("new row for relation \"{}\" violates check constraint \"{name}\"", self.name);
+        self.with_failing_row(Error::new(ErrorKind::CheckViolation, message).constraint(name), row, settings)
+    }
+
+    fn with_failing_row(&self, error: Error, row: &[Datum], settings: &Settings) -> Error {
+        let text = |value: &Datum| if value.is_null() { "null".into() } else { value.to_text(settings) };
+        let detail = format!("Failing row contains ({}).", row.iter().map(text).collect::<Vec<_>>().join(", "));
+        error.detail(detail).table(self.name.as_str())
     }
 }
 

@@ -3,9 +3,9 @@
 use super::binder::{Binder, error_at};
 use super::clause::{self, Clause};
 use super::target_table::TargetTable;
-use super::{coerce, constructor, expr, indirection, subquery};
+use super::{coerce, constructor, expr, indirection, lenient, subquery};
 use crate::algebra::{Assignments, Column, ColumnDefault, ColumnId, Expr, ExprKind};
-use crate::catalog::CastContext;
+use crate::catalog::{CastContext, TypeId};
 use crate::syntax::tree::{self, Assignment, ExprKind as Syntax, PathStep, TargetColumn};
 use crate::types::Type;
 use atoll_model::{Error, ErrorKind, Result};
@@ -31,10 +31,21 @@ fn value(b: &mut Binder<'_>, syntax: &tree::Expr) -> Result<Value> {
 
 /// Converts a value for storage in a column.
 pub(super) fn to_column(b: &mut Binder<'_>, value: Expr, name: &str, ty: &Type) -> Result<Expr> {
+    convert(b, value, ty, |source| format!("column \"{name}\" is of type {} but expression is of type {source}", ty.id))
+}
+
+/// Converts an argument of EXECUTE for the parameter `$number`.
+pub(super) fn to_parameter(b: &mut Binder<'_>, value: Expr, number: usize, ty: &Type) -> Result<Expr> {
+    convert(b, value, ty, |source| {
+        format!("parameter ${number} of type {source} cannot be coerced to the expected type {}", ty.id)
+    })
+}
+
+fn convert(b: &mut Binder<'_>, value: Expr, ty: &Type, mismatch: impl FnOnce(TypeId) -> String) -> Result<Expr> {
     let (source, position) = (value.ty.id, value.position);
+    let value = lenient::assignable(b, value, ty.id)?;
     coerce::convert(b, value, ty, CastContext::Assignment)?.ok_or_else(|| {
-        let message = format!("column \"{name}\" is of type {} but expression is of type {source}", ty.id);
-        error_at(position, ErrorKind::DatatypeMismatch, message)
+        error_at(position, ErrorKind::DatatypeMismatch, mismatch(source))
             .hint("You will need to rewrite or cast the expression.")
     })
 }
@@ -81,6 +92,15 @@ pub(super) fn store(
         column.ty.clone(),
         target.name.position,
     ))
+}
+
+/// Returns the error for a value that is given for a generated column.
+pub(super) fn generated_always(column: &Column, message: String) -> Error {
+    let kind = match column.default {
+        Some(ColumnDefault::Identity { .. }) => "an identity column defined as GENERATED ALWAYS",
+        _ => "a generated column",
+    };
+    Error::new(ErrorKind::GeneratedAlways, message).detail(format!("Column \"{}\" is {kind}.", column.name))
 }
 
 /// Checks that DEFAULT is assigned to a whole column.
@@ -165,7 +185,7 @@ impl SetClause<'_> {
             (None, _) => check_default(target).and_then(|()| self.table.default_value(b, index))?,
             (Some(_), Some(ColumnDefault::Generated(_) | ColumnDefault::Identity { always: true, .. })) => {
                 let message = format!("column \"{}\" can only be updated to DEFAULT", column.name);
-                return Err(Error::new(ErrorKind::GeneratedAlways, message));
+                return Err(generated_always(column, message));
             }
             (Some(value), _) => {
                 let base = earlier

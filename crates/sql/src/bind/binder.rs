@@ -49,7 +49,10 @@ impl<'a> Binder<'a> {
             settings,
             scopes: Scopes::default(),
             columns: Columns::default(),
-            parameters: Parameters(parameters.iter().map(|ty| ty.unwrap_or(TypeId::UNKNOWN)).collect()),
+            parameters: Parameters {
+                uses: parameters.iter().map(|ty| usize::from(ty.is_some())).collect(),
+                types: parameters.iter().map(|ty| ty.unwrap_or(TypeId::UNKNOWN)).collect(),
+            },
             accesses: Vec::new(),
             view: None,
             common_tables: 0,
@@ -208,34 +211,49 @@ impl Columns {
 }
 
 /// The types of the parameters. A type is `unknown` until a use of the parameter determines it.
-pub(super) struct Parameters(Vec<TypeId>);
+pub(super) struct Parameters {
+    /// The number of references to each parameter so far, plus one if the client declared its type.
+    uses: Vec<usize>,
+    types: Vec<TypeId>,
+}
 
 impl Parameters {
+    /// Returns true if a parameter can have its type from a declaration or from another reference.
+    pub fn is_shared(&self, index: usize) -> bool {
+        self.uses[index] > 1
+    }
+
     /// Returns a reference to `$number`.
     pub fn reference(&mut self, number: u32, position: Position) -> Result<Expr> {
         let count = number as usize;
         if !(1..=MAX_PARAMETERS).contains(&count) {
             return Err(error_at(position, ErrorKind::UndefinedParameter, format!("there is no parameter ${number}")));
         }
-        self.0.resize(self.0.len().max(count), TypeId::UNKNOWN);
-        Ok(Expr::new(ExprKind::Parameter(count - 1), self.0[count - 1], position))
+        self.types.resize(self.types.len().max(count), TypeId::UNKNOWN);
+        self.uses.resize(self.types.len(), 0);
+        self.uses[count - 1] += 1;
+        Ok(Expr::new(ExprKind::Parameter(count - 1), self.types[count - 1], position))
     }
 
     /// Gives the parameter with the given index its type.
     pub fn infer(&mut self, index: usize, ty: TypeId) -> Result<()> {
-        let known = std::mem::replace(&mut self.0[index], ty);
+        let known = self.types[index];
         if known != TypeId::UNKNOWN && known != ty {
             let message = format!("inconsistent types deduced for parameter ${}", index + 1);
             return Err(Error::new(ErrorKind::AmbiguousParameter, message).detail(format!("{known} versus {ty}")));
         }
+        self.types[index] = ty;
         Ok(())
     }
 
-    pub fn finish(self) -> Result<Vec<Type>> {
-        if let Some(index) = self.0.iter().position(|ty| *ty == TypeId::UNKNOWN) {
-            let message = format!("could not determine data type of parameter ${}", index + 1);
-            return Err(Error::new(ErrorKind::IndeterminateDatatype, message));
-        }
-        Ok(self.0.into_iter().map(Type::from).collect())
+    /// Returns all types. A parameter that no use has determined gets `fallback`, or is an error.
+    pub fn finish(self, fallback: Option<TypeId>) -> Result<Vec<Type>> {
+        let resolve = |(index, ty): (usize, TypeId)| {
+            Some(ty).filter(|ty| *ty != TypeId::UNKNOWN).or(fallback).map(Type::from).ok_or_else(|| {
+                let message = format!("could not determine data type of parameter ${}", index + 1);
+                Error::new(ErrorKind::IndeterminateDatatype, message)
+            })
+        };
+        self.types.into_iter().enumerate().map(resolve).collect()
     }
 }

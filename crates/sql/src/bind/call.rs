@@ -3,7 +3,7 @@
 use super::binder::{Binder, error_at};
 use super::coerce::{self, Path};
 use super::overload::{self, Failure};
-use super::{aggregate, constructor, expr, indirection, set_calls, type_name, window};
+use super::{aggregate, constructor, expr, extension, indirection, lenient, set_calls, type_name, window};
 use crate::algebra::{Expr, ExprKind, FunctionCall};
 use crate::catalog::{self, CastContext, CastMethod, Category, Function, FunctionKind, TypeId};
 use crate::functions;
@@ -49,39 +49,88 @@ pub(super) fn plain(name: &str, position: Position) -> tree::FunctionCall {
     }
 }
 
-/// Binds a call of any kind of function.
-pub(super) fn bind(b: &mut Binder<'_>, syntax: &tree::FunctionCall) -> Result<Expr> {
+/// Binds a call of any kind of function. `is_in_from` is true if the call is itself an item of FROM.
+pub(super) fn bind(b: &mut Binder<'_>, syntax: &tree::FunctionCall, is_in_from: bool) -> Result<Expr> {
     let ordered = if syntax.within_group { syntax.order_by.as_slice() } else { &[] };
     let written = syntax.arguments.iter().map(|argument| &argument.value).chain(ordered.iter().map(|key| &key.expr));
     let arguments = written.map(|argument| expr::bind(b, argument)).collect::<Result<_>>()?;
-    apply(b, syntax, arguments)
+    resolve(b, syntax, arguments, is_in_from)
 }
 
 /// Binds a call whose arguments, followed by the keys of WITHIN GROUP, are already bound.
-pub(super) fn apply(b: &mut Binder<'_>, syntax: &tree::FunctionCall, mut arguments: Vec<Expr>) -> Result<Expr> {
-    let position = syntax.name.position;
+pub(super) fn apply(b: &mut Binder<'_>, syntax: &tree::FunctionCall, arguments: Vec<Expr>) -> Result<Expr> {
+    resolve(b, syntax, arguments, false)
+}
+
+fn resolve(
+    b: &mut Binder<'_>,
+    syntax: &tree::FunctionCall,
+    mut arguments: Vec<Expr>,
+    is_in_from: bool,
+) -> Result<Expr> {
     check_arguments(syntax, arguments.len())?;
-    let actual: Vec<Type> = arguments.iter().map(|argument| argument.ty.clone()).collect();
+    let actual = overload::types_of(&arguments);
     let is_built_in = type_name::is_built_in(b.schema, &syntax.name)?;
-    let mut candidates = if is_built_in { candidates(syntax, arguments.len()) } else { Vec::new() };
-    let is_exact = |candidate: &Candidate| candidate.declared.iter().eq(actual.iter().map(|ty| &ty.id));
-    let chosen = match candidates.iter().position(is_exact) {
+    let chosen = choose(syntax, &actual);
+    if is_built_in
+        && !chosen.as_ref().is_ok_and(|candidate| candidate.is_exact(&actual))
+        && let Some(target) = cast_target(syntax, &arguments)
+    {
+        return coerce::explicitly(b, arguments.remove(0), &target.into(), syntax.name.position);
+    }
+    let failure = match chosen {
+        Ok(candidate) => return bind_candidate(b, syntax, &candidate, arguments),
+        Err(failure) => failure,
+    };
+    if let Some(index) = selected_field(syntax, &arguments) {
+        return Ok(indirection::field(arguments.remove(0), index));
+    }
+    if is_built_in && let Some(call) = extension::bind(b, syntax, &mut arguments, is_in_from)? {
+        return Ok(call);
+    }
+    let declared = |types: &[Type]| choose(syntax, types).ok().map(|candidate| candidate.declared);
+    let operands: Vec<&Expr> = arguments.iter().collect();
+    if let Some(targets) = lenient::operand_types(b, &syntax.name.name, &operands, &actual, declared) {
+        coerce::cast_all(b, arguments.iter_mut().zip(targets))?;
+    }
+    let candidate =
+        choose(syntax, &overload::types_of(&arguments)).map_err(|_| unresolved(syntax, &actual, failure))?;
+    bind_candidate(b, syntax, &candidate, arguments)
+}
+
+/// Chooses the overload by PostgreSQL's rules.
+fn choose(syntax: &tree::FunctionCall, actual: &[Type]) -> Result<Candidate, Failure> {
+    let mut candidates = candidates(syntax, actual.len());
+    match candidates.iter().position(|candidate| candidate.is_exact(actual)) {
         Some(exact) => Ok(candidates.swap_remove(exact)),
-        None => match cast_target(syntax, &arguments).filter(|_| is_built_in) {
-            Some(target) => return coerce::explicitly(b, arguments.remove(0), &target.into(), position),
-            None => overload::choose(candidates, |candidate| &candidate.declared, &actual),
-        },
-    };
-    let candidate = match chosen {
-        Ok(candidate) => candidate,
-        Err(failure) => return as_field(syntax, arguments).ok_or_else(|| unresolved(syntax, &actual, failure)),
-    };
+        None => overload::choose(candidates, |candidate| &candidate.declared, actual),
+    }
+}
+
+fn bind_candidate(
+    b: &mut Binder<'_>,
+    syntax: &tree::FunctionCall,
+    candidate: &Candidate,
+    mut arguments: Vec<Expr>,
+) -> Result<Expr> {
+    let position = syntax.name.position;
     let function = candidate.function;
     check_clauses(syntax, function)?;
     check_implemented(b, function, position)?;
     let result = overload::convert_arguments(b, &mut arguments, &candidate.declared, function.result, position)?;
-    let result = output_row(function).unwrap_or(result);
-    let call = arrange(b, &candidate, arguments, syntax)?;
+    let result = output_row(function, &arguments).unwrap_or(result);
+    let call = arrange(b, candidate, arguments, syntax)?;
+    finish(b, syntax, call, result)
+}
+
+/// Binds the clauses of a call whose function and arguments are final.
+pub(super) fn finish(
+    b: &mut Binder<'_>,
+    syntax: &tree::FunctionCall,
+    call: FunctionCall,
+    result: Type,
+) -> Result<Expr> {
+    let (function, position) = (call.function, syntax.name.position);
     match function.kind {
         _ if syntax.over.is_some() => window::bind_call(b, syntax, call, result),
         FunctionKind::Plain if function.returns_set => {
@@ -120,8 +169,18 @@ struct Candidate {
     spread: bool,
 }
 
+impl Candidate {
+    fn is_exact(&self, actual: &[Type]) -> bool {
+        self.declared.iter().eq(actual.iter().map(|ty| &ty.id))
+    }
+}
+
 fn candidates(syntax: &tree::FunctionCall, count: usize) -> Vec<Candidate> {
-    let overloads = catalog::functions_named(&syntax.name.name).iter();
+    let overloads =
+        catalog::functions_named(&syntax.name.name).iter().filter(|function| match syntax.name.qualifiers.last() {
+            Some(schema) => schema == function.schema,
+            None => matches!(function.schema, "pg_catalog" | "public"),
+        });
     let (spread, mut all): (Vec<_>, Vec<_>) =
         overloads.filter_map(|function| candidate(function, syntax, count)).partition(|candidate| candidate.spread);
     // An overload without a variadic parameter hides a variadic one with the same types.
@@ -195,8 +254,16 @@ fn arrange(
 }
 
 /// Returns the result type of a function with several output parameters.
-fn output_row(function: &Function) -> Option<Type> {
-    let fields = function.outputs.iter().map(|(name, ty)| Field { name: Name::new_static(name), ty: (*ty).into() });
+fn output_row(function: &Function, arguments: &[Expr]) -> Option<Type> {
+    // A polymorphic output parameter returns the elements of the first argument.
+    let actual = |ty: TypeId| {
+        arguments
+            .first()
+            .filter(|_| ty == TypeId::ANYELEMENT)
+            .and_then(|array| coerce::element_type(&array.ty))
+            .unwrap_or_else(|| ty.into())
+    };
+    let fields = function.outputs.iter().map(|(name, ty)| Field { name: Name::new_static(name), ty: actual(*ty) });
     (function.outputs.len() > 1).then(|| Type::record(Arc::new(RowType { fields: fields.collect() })))
 }
 
@@ -212,7 +279,7 @@ fn aggregate_clause(syntax: &tree::FunctionCall) -> Option<String> {
     star.or_else(|| clauses.iter().find(|(present, _)| *present).map(|(_, clause)| clause.to_string()))
 }
 
-fn is_simple(syntax: &tree::FunctionCall) -> bool {
+pub(super) fn is_simple(syntax: &tree::FunctionCall) -> bool {
     aggregate_clause(syntax).is_none() && syntax.over.is_none() && syntax.arguments.iter().all(|a| a.name.is_none())
 }
 
@@ -232,15 +299,15 @@ fn cast_target(syntax: &tree::FunctionCall, arguments: &[Expr]) -> Option<TypeId
     (is_cast && is_simple(syntax)).then_some(target)
 }
 
-/// Binds a field selection that is written as a call, such as `name(t)`.
-fn as_field(syntax: &tree::FunctionCall, arguments: Vec<Expr>) -> Option<Expr> {
-    let [record] = <[Expr; 1]>::try_from(arguments).ok()?;
-    let index = indirection::field_index(&record, &syntax.name.name)?;
-    (is_simple(syntax) && syntax.name.qualifiers.is_empty()).then(|| indirection::field(record, index))
+/// Returns the index of the field that a call such as `name(t)` selects.
+fn selected_field(syntax: &tree::FunctionCall, arguments: &[Expr]) -> Option<usize> {
+    let [record] = arguments else { return None };
+    let index = indirection::field_index(record, &syntax.name.name)?;
+    (is_simple(syntax) && syntax.name.qualifiers.is_empty()).then_some(index)
 }
 
 /// Checks that the clauses of a call suit the kind of its function.
-fn check_clauses(syntax: &tree::FunctionCall, function: &Function) -> Result<()> {
+pub(super) fn check_clauses(syntax: &tree::FunctionCall, function: &Function) -> Result<()> {
     let name = function.name;
     let ordered = matches!(function.kind, FunctionKind::OrderedSet { .. } | FunctionKind::Hypothetical);
     let message = match (function.kind, aggregate_clause(syntax)) {

@@ -32,6 +32,7 @@ pub(super) enum Clause {
     Returning,
     Default,
     Check,
+    Execute,
 }
 
 impl Clause {
@@ -58,6 +59,7 @@ impl Clause {
             Clause::Returning => "RETURNING",
             Clause::Default => "DEFAULT expressions",
             Clause::Check => "check constraints",
+            Clause::Execute => "EXECUTE parameters",
         }
     }
 
@@ -74,7 +76,7 @@ impl Clause {
     }
 
     pub fn allows_subqueries(self) -> bool {
-        !matches!(self, Clause::Default | Clause::Check)
+        !matches!(self, Clause::Default | Clause::Check | Clause::Execute)
     }
 }
 

@@ -3,7 +3,7 @@
 //! Invariant: only a literal or a parameter has the type `unknown`. Converting it gives it a type and adds no node.
 
 use super::binder::{Binder, error_at, located};
-use super::{call, type_name};
+use super::{call, lenient, type_name};
 use crate::algebra::{Conversion, Expr, ExprKind, FunctionCall};
 use crate::catalog::{self, CastContext, CastMethod, Category, TypeId};
 use crate::syntax::tree::Position;
@@ -52,7 +52,9 @@ pub(super) fn convert(b: &mut Binder<'_>, expr: Expr, target: &Type, context: Ca
         match path(source, target.id, context) {
             Some(Path::Cast(method)) => Some(cast(b, expr, target, method, context)?),
             Some(Path::Elements) => convert_elements(b, expr, target, context)?,
-            None => None,
+            None => lenient::cast_method(b, source, target.id)
+                .map(|method| cast(b, expr, target, method, context))
+                .transpose()?,
         }
     } else {
         match &target.row {
@@ -108,6 +110,11 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
             let name = give_type(b, expr, &TypeId::TEXT.into())?;
             return find_object(b, name, ty.id);
         }
+        ExprKind::Constant(Datum::Text(_)) | ExprKind::Parameter(_) if ty.id.element().is_some_and(names_object) => {
+            let position = expr.position;
+            let names = give_type(b, expr, &TypeId::TEXT_ARRAY.into())?;
+            return explicitly(b, names, &ty, position);
+        }
         ExprKind::Constant(Datum::Text(text)) => {
             // The fields of an interval type decide what a number without a unit means.
             if ty.id == TypeId::INTERVAL {
@@ -122,10 +129,10 @@ fn give_type(b: &mut Binder<'_>, expr: Expr, target: &Type) -> Result<Expr> {
             }
         }
         ExprKind::Constant(_) => ExprKind::Constant(Datum::Null),
-        ExprKind::Parameter(index) => {
-            b.parameters.infer(*index, ty.id)?;
-            ExprKind::Parameter(*index)
-        }
+        ExprKind::Parameter(index) => match b.parameters.infer(*index, ty.id) {
+            Ok(()) => ExprKind::Parameter(*index),
+            Err(error) => return lenient::second_use(b, &expr, &ty)?.ok_or(error),
+        },
         _ => return Err(Error::internal("an expression that is not a literal has no type")),
     };
     Ok(Expr::new(kind, ty, expr.position))
@@ -227,6 +234,15 @@ pub(super) fn explicitly(b: &mut Binder<'_>, expr: Expr, target: &Type, position
     })
 }
 
+/// Applies an explicit cast to each expression that does not have its target type yet.
+pub(super) fn cast_all<'e>(b: &mut Binder<'_>, casts: impl IntoIterator<Item = (&'e mut Expr, TypeId)>) -> Result<()> {
+    for (expr, target) in casts.into_iter().filter(|(expr, target)| expr.ty.id != *target) {
+        let position = expr.position;
+        *expr = explicitly(b, std::mem::take(expr), &target.into(), position)?;
+    }
+    Ok(())
+}
+
 /// Converts `expr` to a type that was chosen for it, such as a common type. `construct` names the syntax in errors.
 pub(super) fn implicitly(b: &mut Binder<'_>, expr: Expr, target: TypeId, construct: &str) -> Result<Expr> {
     let (source, position) = (expr.ty.id, expr.position);
@@ -238,6 +254,7 @@ pub(super) fn implicitly(b: &mut Binder<'_>, expr: Expr, target: TypeId, constru
 /// Converts the argument of a construct that requires a specific type.
 pub(super) fn to_required(b: &mut Binder<'_>, expr: Expr, target: TypeId, construct: &str) -> Result<Expr> {
     let (source, position) = (expr.ty.id, expr.position);
+    let expr = if lenient::is_string_parameter(b, &expr) { lenient::assignable(b, expr, target)? } else { expr };
     convert(b, expr, &target.into(), CastContext::Assignment)?.ok_or_else(|| {
         let message = format!("argument of {construct} must be type {target}, not type {source}");
         error_at(position, ErrorKind::DatatypeMismatch, message)
@@ -278,6 +295,7 @@ pub(super) fn common_type(types: impl IntoIterator<Item = TypeId>) -> Result<Typ
 
 /// Converts the expressions to their common type, and returns it.
 pub(super) fn unify(b: &mut Binder<'_>, exprs: &mut [&mut Expr], construct: &str) -> Result<Type> {
+    lenient::unify(b, exprs)?;
     let id = common_type(exprs.iter().map(|expr| expr.ty.id)).map_err(|(chosen, index)| {
         let message = format!("{construct} types {chosen} and {} cannot be matched", exprs[index].ty.id);
         error_at(exprs[index].position, ErrorKind::DatatypeMismatch, message)

@@ -2,7 +2,7 @@
 
 use super::binder::{Binder, error_at};
 use super::query::Target;
-use super::{coerce, column_name, expr, indirection, reference};
+use super::{coerce, column_name, expr, indirection, lenient, reference};
 use crate::algebra::{Expr, ExprKind};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ExprKind as Syntax, PathStep, Position};
@@ -39,8 +39,10 @@ pub(super) fn array(
             ty
         }
         None if elements.is_empty() => {
-            return Err(error_at(position, ErrorKind::IndeterminateDatatype, "cannot determine type of empty array")
-                .hint("Explicitly cast to the desired type, for example ARRAY[]::integer[]."));
+            return lenient::empty_array(b, position).ok_or_else(|| {
+                error_at(position, ErrorKind::IndeterminateDatatype, "cannot determine type of empty array")
+                    .hint("Explicitly cast to the desired type, for example ARRAY[]::integer[].")
+            });
         }
         None => coerce::unify(b, &mut elements.iter_mut().collect::<Vec<_>>(), "ARRAY")?,
     };

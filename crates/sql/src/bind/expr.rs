@@ -65,7 +65,7 @@ fn dispatch(b: &mut Binder<'_>, expr: &tree::Expr) -> Result<Expr> {
         Syntax::Least(operands) => extreme(b, operands, "LEAST", ExprKind::Least, position),
         Syntax::NullIf(left, right) => null_if(b, left, right, position),
         Syntax::Grouping(arguments) => aggregate::bind_grouping(b, arguments, position),
-        Syntax::Call(syntax) => call::bind(b, syntax),
+        Syntax::Call(syntax) => call::bind(b, syntax, false),
         Syntax::SessionValue(value, precision) => session_value(b, *value, *precision, position),
         Syntax::Default => Err(error_at(position, ErrorKind::Syntax, "DEFAULT is not allowed in this context")),
     }

@@ -6,7 +6,7 @@ use super::binder::{Binder, error_at};
 use super::clause::{self, Clause};
 use super::query::{self, Projection};
 use super::scope::{self, Item, Visibility};
-use super::{coerce, from_functions, join, type_name, with};
+use super::{coerce, from_functions, join, lenient, type_name, with};
 use crate::algebra::{ColumnId, Expr, JoinKind, Relation, RowLock, Sample, Scan, Table};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, Alias, FromItem, Name, QualifiedName};
@@ -67,7 +67,10 @@ pub(super) fn item(b: &mut Binder<'_>, syntax: &FromItem) -> Result<Source> {
             let item = declare(b, Item::new(None, columns), alias.as_ref())?;
             Ok(Source { relation, items: vec![item], locks })
         }
-        FromItem::Functions(functions) => from_functions::bind(b, functions),
+        FromItem::Functions(functions) => match lenient::user_table(b, functions)? {
+            Some(name) => named(b, &name, functions.alias.as_ref(), None),
+            None => from_functions::bind(b, functions),
+        },
         FromItem::Join(join) => join::bind(b, join),
     })
 }
@@ -118,7 +121,11 @@ fn named(
             source
         }
         None => {
-            let table = type_name::table(b.schema, name)?;
+            let schema = type_name::schema_of(b.schema, &name.qualifiers, &name.name, name.position)?;
+            let input = b.schema.input().filter(|input| {
+                b.view.is_none() && input.name == name.name && schema.is_none_or(|schema| input.schema == schema)
+            });
+            let table = input.cloned().map_or_else(|| type_name::table(b.schema, name), Ok)?;
             let access = b.new_access(&table);
             b.accesses[access].select = Some(Default::default());
             stored(b, &table, access, visible_name)?

@@ -72,6 +72,9 @@ fn bind_calls<'a>(b: &mut Binder<'_>, syntax: &'a FromFunctions) -> Result<Vec<F
                     ));
                 }
             }
+            tree::ExprKind::Call(call) => {
+                functions.push((call.name.name.clone(), call::bind(b, call, true)?, definitions))
+            }
             _ => {
                 let expr = expr::bind(b, written)?;
                 functions.push((column_name::of(b, written, &expr), expr, definitions));

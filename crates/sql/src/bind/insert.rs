@@ -139,7 +139,13 @@ impl<'a> ColumnList<'a> {
                 (Some(ColumnDefault::Identity { .. }), Some(Overriding::UserValue)) => None,
                 (Some(ColumnDefault::Identity { always: true, .. }), None) | (Some(ColumnDefault::Generated(_)), _) => {
                     let message = format!("cannot insert a non-DEFAULT value into column \"{}\"", column.name);
-                    return Err(Error::new(ErrorKind::GeneratedAlways, message));
+                    let error = assign::generated_always(column, message);
+                    let is_identity = matches!(column.default, Some(ColumnDefault::Identity { .. }));
+                    return Err(if is_identity {
+                        error.hint("Use OVERRIDING SYSTEM VALUE to override.")
+                    } else {
+                        error
+                    });
                 }
                 _ => Some(value),
             };

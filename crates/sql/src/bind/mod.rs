@@ -16,12 +16,14 @@ mod comparison;
 mod constructor;
 mod dml;
 mod expr;
+mod extension;
 mod from;
 mod from_functions;
 mod grouping;
 mod indirection;
 mod insert;
 mod join;
+mod lenient;
 mod locking;
 mod operator;
 mod ordering;
@@ -35,10 +37,13 @@ mod search_cycle;
 mod select;
 mod set_calls;
 mod subquery;
+mod suggestion;
 mod target_table;
 mod type_name;
 mod window;
 mod with;
+
+pub use extension::{ExtensionCall, Extensions};
 
 use crate::algebra::{self, Command, OutputColumn, Plan, Relation, Table};
 use crate::catalog::{Function, TypeId};
@@ -59,13 +64,24 @@ pub trait Schema {
     /// Returns true if the schema exists.
     fn has_schema(&self, name: &str) -> bool;
     /// Returns a table or view.
-    fn table(&self, schema: &str, name: &str) -> Option<Arc<Table>>;
+    ///
+    /// # Errors
+    /// The error of a stored definition that cannot be read.
+    fn table(&self, schema: &str, name: &str) -> Result<Option<Arc<Table>>>;
+    /// Returns the table whose rows the caller supplies. In FROM, except within views, it hides a table of its name.
+    fn input(&self) -> Option<&Arc<Table>> {
+        None
+    }
     /// Returns true if the evaluator's backend implements the function.
     fn has_session_function(&self, function: &Function) -> bool;
 
     /// Returns the settings with which the literals of views, defaults and constraints are read, unless they are those of
     /// the statement.
     fn definition_settings(&self) -> Option<&Settings>;
+
+    /// Returns the functions beyond PostgreSQL's. With them, the binder also applies its lenient rules for types and
+    /// names. With `None`, it accepts only what PostgreSQL accepts.
+    fn extensions(&self) -> Option<&dyn Extensions>;
 }
 
 /// What a statement is bound against.
@@ -92,11 +108,16 @@ impl Context<'_> {
             tree::Dml::Delete(_) => Command::Delete,
             tree::Dml::Merge(_) => Command::Merge,
         };
-        self.plan(command, parameters, |b| dml::statement(b, statement))
+        self.plan(command, parameters, |b| {
+            dml::statement(b, statement).map_err(|error| match command {
+                Command::Insert => suggestion::with_string_quotes(error, self.text),
+                _ => error,
+            })
+        })
     }
 
     /// Binds an expression without column references as a query with one row. The value is converted as for an
-    /// assignment to `ty`. This serves the arguments of EXECUTE and the defaults of new columns.
+    /// assignment to `ty`.
     ///
     /// # Errors
     /// As for [`Context::statement`].
@@ -105,6 +126,41 @@ impl Context<'_> {
             let value = b.in_query(|b| clause::bind_in(b, Clause::Default, expr))?;
             let value = assign::to_column(b, value, "value", ty)?;
             Ok(Output::new(Relation::Unit, vec![query::Target { name: "value".into(), expr: value }]))
+        })
+    }
+
+    /// Binds the arguments of EXECUTE as a query with one row, whose columns have the given `types`.
+    ///
+    /// # Errors
+    /// As for [`Context::statement`].
+    pub fn arguments(self, exprs: &[tree::Expr], types: &[Type], parameters: &[Option<TypeId>]) -> Result<Plan> {
+        self.plan(Command::Select, parameters, |b| {
+            let mut targets = Vec::new();
+            for (expr, ty) in exprs.iter().zip(types) {
+                let value = b.in_query(|b| clause::bind_in(b, Clause::Execute, expr))?;
+                let expr = assign::to_parameter(b, value, targets.len() + 1, ty)?;
+                targets.push(query::Target { name: "argument".into(), expr });
+            }
+            Ok(Output::new(Relation::Unit, targets))
+        })
+    }
+
+    /// Binds a CHECK constraint as a query that returns its value for each row of `table`. The plan's only access has
+    /// the columns that the constraint reads.
+    ///
+    /// # Errors
+    /// As for [`Context::statement`].
+    pub fn check(self, table: &Arc<Table>, expr: &tree::Expr) -> Result<Plan> {
+        self.plan(Command::Select, &[], |b| {
+            b.in_query(|b| {
+                let access = b.new_access(table);
+                b.accesses[access].select = Some(Default::default());
+                let (scan, item) = from::scan(b, table, access);
+                b.scopes.current().items.push(item);
+                let condition = clause::condition(b, Clause::Check, Some(expr))?;
+                let targets = condition.into_iter().map(|expr| query::Target { name: "check".into(), expr });
+                Ok(Output::new(Relation::Scan(Box::new(scan)), targets.collect()))
+            })
         })
     }
 
@@ -143,7 +199,7 @@ impl Context<'_> {
             command,
             output: (command == Command::Select || !result.columns.is_empty()).then(|| output.collect()),
             root: result.relation,
-            parameters: b.parameters.finish()?,
+            parameters: b.parameters.finish(self.schema.extensions().map(|_| TypeId::TEXT))?,
             column_types: b.columns.into_types(),
             accesses: b.accesses,
         };

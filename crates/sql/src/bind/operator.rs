@@ -2,12 +2,12 @@
 
 use super::binder::{Binder, error_at};
 use super::overload::{self, Failure};
-use super::{call, coerce, type_name};
+use super::{call, coerce, lenient, type_name};
 use crate::algebra::{Expr, ExprKind, FunctionCall};
 use crate::catalog::{self, Operator, TypeId};
 use crate::syntax::tree::{Name, Position, QualifiedName};
 use crate::types::Type;
-use atoll_model::{ErrorKind, Result};
+use atoll_model::{Error, ErrorKind, Result};
 
 /// Returns the name of an operator that a construct implies.
 pub(super) fn named(symbol: &'static str, position: Position) -> QualifiedName {
@@ -16,7 +16,8 @@ pub(super) fn named(symbol: &'static str, position: Position) -> QualifiedName {
 
 /// Finds the operator for one or two operand types.
 pub(super) fn resolve(b: &Binder<'_>, name: &QualifiedName, operands: &[Type]) -> Result<&'static Operator> {
-    let overloads = if type_name::is_built_in(b.schema, name)? { catalog::operators_named(&name.name) } else { &[] };
+    let symbol = lenient::operator_symbol(b, &name.name);
+    let overloads = if type_name::is_built_in(b.schema, name)? { catalog::operators_named(symbol) } else { &[] };
     let overloads = overloads.iter().copied().filter(|operator| operator.operands.len() == operands.len());
     // An untyped operand is first assumed to have the type of the other.
     let known = operands.iter().map(|ty| ty.id).find(|id| *id != TypeId::UNKNOWN).unwrap_or(TypeId::UNKNOWN);
@@ -45,9 +46,31 @@ pub(super) fn resolve(b: &Binder<'_>, name: &QualifiedName, operands: &[Type]) -
     Ok(operator)
 }
 
+/// Returns the operand types with which the lenient rules find an operator after `error`, or else that error.
+fn lenient_types(
+    b: &Binder<'_>,
+    name: &QualifiedName,
+    operands: &[&Expr],
+    types: &[Type],
+    error: Error,
+) -> Result<Vec<TypeId>> {
+    if error.kind() == ErrorKind::NotSupported {
+        return Err(error);
+    }
+    let declared = |types: &[Type]| resolve(b, name, types).ok().map(|operator| operator.operands.clone());
+    lenient::operand_types(b, &name.name, operands, types, declared).ok_or(error)
+}
+
 fn bind_call(b: &mut Binder<'_>, name: &QualifiedName, mut operands: Vec<Expr>) -> Result<(FunctionCall, Type)> {
-    let types: Vec<Type> = operands.iter().map(|operand| operand.ty.clone()).collect();
-    let function = resolve(b, name, &types)?.function;
+    let types = overload::types_of(&operands);
+    let function = match resolve(b, name, &types) {
+        Ok(operator) => operator.function,
+        Err(error) => {
+            let targets = lenient_types(b, name, &operands.iter().collect::<Vec<_>>(), &types, error)?;
+            coerce::cast_all(b, operands.iter_mut().zip(targets))?;
+            resolve(b, name, &overload::types_of(&operands))?.function
+        }
+    };
     let result = overload::convert_arguments(b, &mut operands, &function.arguments, function.result, name.position)?;
     Ok((FunctionCall::new(function, operands), result))
 }
@@ -74,7 +97,13 @@ pub(super) fn predicate(
 }
 
 /// Binds `left operator ANY (array)` or `ALL (array)`.
-pub(super) fn over_array(b: &mut Binder<'_>, name: &QualifiedName, left: Expr, array: Expr, all: bool) -> Result<Expr> {
+pub(super) fn over_array(
+    b: &mut Binder<'_>,
+    name: &QualifiedName,
+    mut left: Expr,
+    mut array: Expr,
+    all: bool,
+) -> Result<Expr> {
     let position = name.position;
     let invalid = |requirement| {
         error_at(position, ErrorKind::WrongObjectType, format!("op ANY/ALL (array) requires {requirement}"))
@@ -83,8 +112,16 @@ pub(super) fn over_array(b: &mut Binder<'_>, name: &QualifiedName, left: Expr, a
         TypeId::UNKNOWN => TypeId::UNKNOWN.into(),
         _ => coerce::element_type(&array.ty).ok_or_else(|| invalid("array on right side"))?,
     };
-    let types = [left.ty.clone(), element];
-    let function = resolve(b, name, &types)?.function;
+    let mut types = [left.ty.clone(), element];
+    let function = match resolve(b, name, &types) {
+        Ok(operator) => operator.function,
+        Err(error) => {
+            let targets = lenient_types(b, name, &[&left, &array], &types, error)?;
+            types = [targets[0].into(), targets[1].into()];
+            coerce::cast_all(b, [(&mut left, targets[0]), (&mut array, coerce::array_type(&types[1], position)?.id)])?;
+            resolve(b, name, &types)?.function
+        }
+    };
     let (parameters, result) = overload::actual_types(&types, &function.arguments, function.result, position)?;
     if result.id != TypeId::BOOL {
         return Err(invalid("operator to yield boolean"));

@@ -91,6 +91,10 @@ impl Slot {
     }
 }
 
+pub(super) fn types_of(arguments: &[Expr]) -> Vec<Type> {
+    arguments.iter().map(|argument| argument.ty.clone()).collect()
+}
+
 /// Returns the actual types for the parameters of a chosen overload, and for its result.
 pub(super) fn actual_types(
     actual: &[Type],
@@ -115,7 +119,7 @@ pub(super) fn convert_arguments(
     if !result.is_polymorphic() && arguments.iter().map(|argument| &argument.ty.id).eq(declared) {
         return Ok(result.into());
     }
-    let actual: Vec<Type> = arguments.iter().map(|argument| argument.ty.clone()).collect();
+    let actual = types_of(arguments);
     let (parameters, result) = actual_types(&actual, declared, result, position)?;
     for (argument, parameter) in arguments.iter_mut().zip(parameters).filter(|(_, ty)| ty.id != TypeId::ANY) {
         *argument = coerce::implicitly(b, std::mem::take(argument), parameter.id, "call")?;

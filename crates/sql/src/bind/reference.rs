@@ -3,7 +3,8 @@
 use super::binder::{Binder, error_at};
 use super::query::Target;
 use super::scope::{Item, Visibility};
-use super::{constructor, indirection, type_name};
+use super::suggestion::with_similar_column;
+use super::{constructor, indirection, lenient, type_name};
 use crate::algebra::{ColumnId, Conversion, Expr, ExprKind, Test};
 use crate::syntax::tree::{Name, Position};
 use crate::types::Datum;
@@ -18,14 +19,21 @@ pub(super) fn column(b: &mut Binder<'_>, names: &[Name], position: Position) -> 
         if let Some(column) = b.scopes.column(name, position)? {
             return Ok(b.read(column, position));
         }
-        let item = b.scopes.item(None, name, position)?.cloned();
-        return row_of_item(b, &item.ok_or_else(|| missing(format!("\"{name}\"")))?, position);
+        return match b.scopes.item(None, name, position)?.cloned() {
+            Some(item) => row_of_item(b, &item, position),
+            None => lenient::output_column(b, name)?.ok_or_else(|| {
+                let items = b.scopes.outwards().flat_map(|(_, scope)| scope.visible_items());
+                with_similar_column(missing(format!("\"{name}\"")), name, items)
+            }),
+        };
     };
     if let Some(column) = item(b, qualifiers, position)?.column(name, position)? {
         return Ok(b.read(column, position));
     }
     let row = whole_row(b, qualifiers, position)?;
-    indirection::as_function(b, row, name)?.ok_or_else(|| missing(format!("{table}.{name}")))
+    indirection::as_function(b, row, name)?.ok_or_else(|| {
+        with_similar_column(missing(format!("{table}.{name}")), name, item(b, qualifiers, position).into_iter())
+    })
 }
 
 /// Finds the item that `qualifiers` name.

@@ -9,7 +9,7 @@ use super::locking::LockRequests;
 use super::set_calls::SetCalls;
 use super::window::Windows;
 use super::with::CommonTableEntry;
-use crate::algebra::{ColumnId, Table};
+use crate::algebra::{ColumnId, Expr, Table};
 use crate::syntax::tree::{Name, Position};
 
 use atoll_model::{Error, ErrorKind, Result};
@@ -116,6 +116,8 @@ pub(super) struct QueryScope {
     pub isolated: bool,
     /// True if the query matches expressions with each other, so that subqueries need a digest.
     pub matches_expressions: bool,
+    /// The result columns with an alias, if later clauses may use them within expressions.
+    pub outputs: Vec<(Name, Expr)>,
     pub clause: Clause,
     pub common_tables: Vec<CommonTableEntry>,
     /// The construct that is being bound, if it must not contain a recursive reference to an enclosing WITH query.
@@ -127,7 +129,7 @@ pub(super) struct QueryScope {
 }
 
 impl QueryScope {
-    fn visible_items(&self) -> impl Iterator<Item = &Item> {
+    pub fn visible_items(&self) -> impl Iterator<Item = &Item> {
         self.items.iter().filter(|item| self.in_lateral || item.visibility == Visibility::Everywhere)
     }
 }

@@ -6,7 +6,7 @@ use super::grouping::{self, GroupBy, Grouping};
 use super::ordering::Ordering;
 use super::query::{Output, Target};
 use super::set_calls::{self, Stages};
-use super::{constructor, from, window};
+use super::{constructor, from, lenient, window};
 use crate::algebra::{Expr, Relation};
 use crate::syntax::tree;
 use atoll_model::{ErrorKind, Result};
@@ -21,6 +21,7 @@ pub(super) fn bind(b: &mut Binder<'_>, query: &tree::Query, select: &tree::Selec
     window::declare(b, &select.windows)?;
     let mut targets = clause::within(b, Clause::SelectList, |b| constructor::target_list(b, &select.targets))?;
     let visible = targets.len();
+    lenient::declare_outputs(b, query, select, &targets);
     let filter = clause::condition(b, Clause::Where, select.filter.as_ref())?;
     let having = clause::condition(b, Clause::Having, select.having.as_ref())?;
     let ordering = Ordering::bind(b, query, select.distinct.as_deref(), &mut targets, visible)?;

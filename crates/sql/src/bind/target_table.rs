@@ -29,7 +29,8 @@ impl TargetTable {
         let table = type_name::table(b.schema, name)?;
         if table.view.is_some() {
             let message = format!("cannot change view \"{}\"", table.name);
-            return Err(error_at(name.position, ErrorKind::NotSupported, message).hint("Change the view's tables."));
+            return Err(error_at(name.position, ErrorKind::WrongObjectType, message)
+                .hint("Write to the underlying tables instead."));
         }
         let alias = syntax.alias.clone().map(|name| Alias { name, columns: Vec::new() });
         Ok(TargetTable { access: b.new_access(&table), table, alias, old_row: None })

@@ -1,7 +1,7 @@
 //! Resolves the names of types, tables and collations, which do not depend on the query's scope.
 
-use super::Schema;
 use super::binder::{error_at, located};
+use super::{Schema, lenient};
 use crate::algebra::Table;
 use crate::catalog::{self, TypeId};
 use crate::syntax::tree::{self, Literal, Name, Position, QualifiedName};
@@ -49,15 +49,16 @@ pub(super) fn is_built_in(schema: &dyn Schema, name: &QualifiedName) -> Result<b
     }
 }
 
-fn find_table(schema: &dyn Schema, name: &QualifiedName) -> Result<Option<Arc<Table>>> {
-    Ok(match schema_of(schema, &name.qualifiers, &name.name, name.position)? {
+pub(super) fn find_table(schema: &dyn Schema, name: &QualifiedName) -> Result<Option<Arc<Table>>> {
+    match schema_of(schema, &name.qualifiers, &name.name, name.position)? {
         Some(qualifier) => schema.table(qualifier, &name.name),
         None => {
             let path = schema.search_path();
             let implicit = path.iter().all(|entry| entry != SYSTEM_SCHEMA).then_some(SYSTEM_SCHEMA);
-            implicit.into_iter().chain(path.iter().map(Name::as_str)).find_map(|entry| schema.table(entry, &name.name))
+            let mut entries = implicit.into_iter().chain(path.iter().map(Name::as_str));
+            entries.find_map(|entry| schema.table(entry, &name.name).transpose()).transpose()
         }
-    })
+    }
 }
 
 pub(super) fn table(schema: &dyn Schema, name: &QualifiedName) -> Result<Arc<Table>> {
@@ -78,7 +79,10 @@ pub(super) fn resolve(schema: &dyn Schema, name: &tree::TypeName) -> Result<Type
     let built_in = if is_built_in(schema, &name.name)? { catalog::type_named(&name.name.name) } else { None };
     let mut ty = match built_in {
         Some(id) => Type::from(id),
-        None => find_table(schema, &name.name)?.ok_or_else(missing)?.row_type(),
+        None => match find_table(schema, &name.name)? {
+            Some(table) => table.row_type(),
+            None => lenient::type_named(schema, &name.name).ok_or_else(missing)?.into(),
+        },
     };
     if !name.array_bounds.is_empty() {
         ty.id = ty.id.array().ok_or_else(missing)?;
@@ -114,7 +118,8 @@ pub(super) fn check_collation(schema: &dyn Schema, collation: &QualifiedName, ty
         let message = format!("collations are not supported by type {ty}");
         return Err(error_at(collation.position, ErrorKind::DatatypeMismatch, message));
     }
-    if is_built_in(schema, collation)? && matches!(&*collation.name, "default" | "C" | "POSIX" | "ucs_basic") {
+    let is_standard = matches!(&*collation.name, "default" | "C" | "POSIX" | "ucs_basic");
+    if is_built_in(schema, collation)? && (is_standard || lenient::is_bytewise_collation(schema, &collation.name)) {
         return Ok(());
     }
     let message = format!("collation \"{}\" is not supported", collation.name);

@@ -7,6 +7,8 @@ use std::fmt;
 pub struct Function {
     /// The object ID.
     pub oid: u32,
+    /// The schema.
+    pub schema: &'static str,
     /// The name in SQL.
     pub name: &'static str,
     /// The declared types of the input parameters.

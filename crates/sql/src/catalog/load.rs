@@ -1,4 +1,4 @@
-//! Reads the generated data files, which are embedded in the binary.
+//! Reads the data files, which are embedded in the binary.
 //!
 //! Invariant: the files are well-formed, because the catalog's tests read all of them. A malformed file panics.
 
@@ -60,12 +60,18 @@ pub(super) fn functions() -> Vec<Function> {
     rows(include_str!("../../data/functions.tsv")).map(function).collect()
 }
 
+pub(super) fn atoll_functions() -> Vec<Function> {
+    rows(include_str!("../../data/atoll_functions.tsv")).map(function).collect()
+}
+
 fn function(fields: [&'static str; 14]) -> Function {
     let [oid, name, arguments, result, implementation, kind, strict, volatility, returns_set, variadic, rest @ ..] =
         fields;
     let [direct_arguments, argument_names, outputs, defaults] = rest;
+    let (schema, name) = name.split_once('.').unwrap_or(("pg_catalog", name));
     Function {
         oid: number(oid),
+        schema,
         name,
         arguments: list(arguments).map(type_named).collect(),
         result: type_named(result),

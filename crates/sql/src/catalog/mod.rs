@@ -3,6 +3,8 @@
 //! Invariant: everything here is read from the files in `data/`, which `scripts/generate-sql-catalog` generates from a
 //! running PostgreSQL. Object IDs are therefore PostgreSQL's. The catalog also lists functions and types that Atoll
 //! does not implement, so that overload resolution gives the same result as in PostgreSQL.
+//!
+//! Only `atoll_functions.tsv` is written by hand. It declares the functions that PostgreSQL 15's `pg_catalog` lacks.
 
 mod function;
 mod load;
@@ -51,6 +53,7 @@ pub struct Cast {
 
 static TYPES: LazyLock<Vec<TypeInfo>> = LazyLock::new(load::types);
 static FUNCTIONS: LazyLock<Vec<Function>> = LazyLock::new(load::functions);
+static ATOLL_FUNCTIONS: LazyLock<Vec<Function>> = LazyLock::new(load::atoll_functions);
 static OPERATORS: LazyLock<Vec<Operator>> = LazyLock::new(load::operators);
 static CASTS: LazyLock<Vec<Cast>> = LazyLock::new(load::casts);
 
@@ -59,9 +62,14 @@ pub fn types() -> &'static [TypeInfo] {
     &TYPES
 }
 
-/// Returns all functions, ordered by ID.
+/// Returns PostgreSQL's functions, ordered by ID.
 pub fn functions() -> &'static [Function] {
     &FUNCTIONS
+}
+
+/// Returns PostgreSQL's functions, followed by Atoll's.
+pub(crate) fn all_functions() -> impl Iterator<Item = &'static Function> {
+    functions().iter().chain(ATOLL_FUNCTIONS.iter())
 }
 
 /// Returns all operators.
@@ -83,12 +91,15 @@ pub fn type_named(name: &str) -> Option<TypeId> {
 
 /// Returns the function with the given object ID.
 pub fn function(oid: u32) -> Option<&'static Function> {
-    functions().binary_search_by_key(&oid, |function| function.oid).ok().map(|index| &functions()[index])
+    match functions().binary_search_by_key(&oid, |function| function.oid) {
+        Ok(index) => Some(&functions()[index]),
+        Err(_) => ATOLL_FUNCTIONS.iter().find(|function| function.oid == oid),
+    }
 }
 
-/// Returns the overloads of a function.
+/// Returns the overloads of a function in all schemas. Those in `pg_catalog` come first.
 pub fn functions_named(name: &str) -> &'static [&'static Function] {
-    static BY_NAME: LazyLock<ByName<Function>> = LazyLock::new(|| by_name(functions(), |function| function.name));
+    static BY_NAME: LazyLock<ByName<Function>> = LazyLock::new(|| by_name(all_functions(), |function| function.name));
     BY_NAME.get(name).map_or(&[], Vec::as_slice)
 }
 
@@ -105,7 +116,7 @@ pub fn cast(source: TypeId, target: TypeId) -> Option<&'static Cast> {
 
 type ByName<T> = HashMap<&'static str, Vec<&'static T>>;
 
-fn by_name<T>(items: &'static [T], name: fn(&T) -> &'static str) -> ByName<T> {
+fn by_name<T: 'static>(items: impl IntoIterator<Item = &'static T>, name: fn(&T) -> &'static str) -> ByName<T> {
     let mut index = ByName::new();
     for item in items {
         index.entry(name(item)).or_default().push(item);
@@ -123,7 +134,7 @@ mod tests {
             assert_eq!(type_named(info.name), Some(info.id));
             assert_eq!(info.id.info().name, info.name);
         }
-        for entry in functions() {
+        for entry in all_functions() {
             assert_eq!(function(entry.oid), Some(entry));
         }
         for entry in casts() {

@@ -35,7 +35,9 @@ type_ids! {
     ANYRANGE = 3831 "anyrange", JSONPATH = 4072 "jsonpath", ANYMULTIRANGE = 4537 "anymultirange",
     ANYCOMPATIBLEMULTIRANGE = 4538 "anycompatiblemultirange", ANYCOMPATIBLE = 5077 "anycompatible",
     ANYCOMPATIBLEARRAY = 5078 "anycompatiblearray", ANYCOMPATIBLENONARRAY = 5079 "anycompatiblenonarray",
-    ANYCOMPATIBLERANGE = 5080 "anycompatiblerange",
+    ANYCOMPATIBLERANGE = 5080 "anycompatiblerange", XID = 28 "xid", XID8 = 5069 "xid8", ACLITEM = 1033 "aclitem",
+    PG_NODE_TREE = 194 "pg_node_tree", REGNAMESPACE = 4089 "regnamespace", REGROLE = 4096 "regrole",
+    REGPROCEDURE = 2202 "regprocedure",
 }
 
 /// The category of a type, which guides implicit conversions. The values are those of `pg_type.typcategory`.

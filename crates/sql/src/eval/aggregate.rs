@@ -33,18 +33,72 @@ struct Groups<'a> {
 #[dyn_async]
 impl<'a> Operator<'a> for Groups<'a> {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
-        let (aggregate, Some((set, group))) = (self.aggregate, self.groups.next()) else { return Ok(false) };
-        for (index, ((column, _), value)) in aggregate.keys.iter().zip(group.keys).enumerate() {
-            m.set(*column, if set.contains(&index) { value } else { Datum::Null });
+        let Some((set, group)) = self.groups.next() else { return Ok(false) };
+        group.finish(m, self.aggregate, set).await.map(|()| true)
+    }
+}
+
+/// Opens an aggregate with one grouping set, whose input has the rows of each group adjacent.
+pub(super) fn open_grouped<'a>(input: Cursor<'a>, aggregate: &'a Aggregate) -> Cursor<'a> {
+    Cursor::new(AdjacentGroups { aggregate, input: Some(input), pending: None })
+}
+
+struct AdjacentGroups<'a> {
+    aggregate: &'a Aggregate,
+    /// `None` after the last row.
+    input: Option<Cursor<'a>>,
+    /// The first row of the next group.
+    pending: Option<InputRow>,
+}
+
+impl<'a> AdjacentGroups<'a> {
+    async fn next_row(&mut self, m: &mut Machine<'a>) -> Result<Option<InputRow>> {
+        let Some(input) = self.input.as_mut().filter(|_| self.pending.is_none()) else {
+            return Ok(self.pending.take());
+        };
+        if input.advance(m).await? {
+            return InputRow::read(m, self.aggregate).await.map(Some);
         }
-        for (column, keys) in &aggregate.groupings {
-            m.set(*column, Datum::Int4(Aggregate::grouping(set, keys)));
+        self.input = None;
+        Ok(None)
+    }
+}
+
+#[dyn_async]
+impl<'a> Operator<'a> for AdjacentGroups<'a> {
+    async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
+        let (aggregate, Some(first)) = (self.aggregate, self.next_row(m).await?) else { return Ok(false) };
+        let (key, mut usage) = (buffer::key(first.keys.iter())?, m.usage());
+        let mut group = Group::new(aggregate, first.keys.clone())?;
+        group.add(m, aggregate, &first, &mut usage)?;
+        while let Some(row) = self.next_row(m).await? {
+            if buffer::key(row.keys.iter())? != key {
+                self.pending = Some(row);
+                break;
+            }
+            group.add(m, aggregate, &row, &mut usage)?;
         }
-        for ((column, call), state) in aggregate.calls.iter().zip(group.states) {
-            let direct = evaluate_all(m, &call.direct_arguments).await?;
-            m.set(*column, state.finish(m, call, &direct)?);
+        group.finish(m, aggregate, &aggregate.sets[0]).await.map(|()| true)
+    }
+}
+
+/// What an aggregate reads from one row.
+struct InputRow {
+    keys: Vec<Datum>,
+    /// For each call, the result of [`row_of`].
+    calls: Vec<Option<Vec<Datum>>>,
+}
+
+impl InputRow {
+    async fn read<'a>(m: &mut Machine<'a>, aggregate: &'a Aggregate) -> Result<InputRow> {
+        let (mut keys, mut calls) = (Vec::new(), Vec::new());
+        for (_, key) in &aggregate.keys {
+            keys.push(evaluate(m, key).await?);
         }
-        Ok(true)
+        for (_, call) in &aggregate.calls {
+            calls.push(row_of(m, call).await?);
+        }
+        Ok(InputRow { keys, calls })
     }
 }
 
@@ -54,6 +108,41 @@ struct Group {
     states: Vec<State>,
 }
 
+impl Group {
+    fn new(aggregate: &Aggregate, keys: Vec<Datum>) -> Result<Group> {
+        Ok(Group { keys, states: aggregate.calls.iter().map(|(_, call)| State::new(call)).collect::<Result<_>>()? })
+    }
+
+    fn add(&mut self, m: &Machine<'_>, aggregate: &Aggregate, row: &InputRow, usage: &mut Usage) -> Result<()> {
+        for ((state, (_, call)), values) in self.states.iter_mut().zip(&aggregate.calls).zip(&row.calls) {
+            match (state, values) {
+                (_, None) => {}
+                (State::Running(running), Some(values)) => running.add(m, &call.call, values, &call.ty)?,
+                (State::Collecting(collected), Some(values)) => {
+                    collected.push(values.clone());
+                    usage.add(&[], values)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the group's result to the output columns.
+    async fn finish<'a>(self, m: &mut Machine<'a>, aggregate: &'a Aggregate, set: &[usize]) -> Result<()> {
+        for (index, ((column, _), value)) in aggregate.keys.iter().zip(self.keys).enumerate() {
+            m.set(*column, if set.contains(&index) { value } else { Datum::Null });
+        }
+        for (column, keys) in &aggregate.groupings {
+            m.set(*column, Datum::Int4(Aggregate::grouping(set, keys)));
+        }
+        for ((column, call), state) in aggregate.calls.iter().zip(self.states) {
+            let direct = evaluate_all(m, &call.direct_arguments).await?;
+            m.set(*column, state.finish(m, call, &direct)?);
+        }
+        Ok(())
+    }
+}
+
 /// Returns the groups of each set, in the order of their first rows.
 async fn read_groups<'a>(
     m: &mut Machine<'a>,
@@ -61,41 +150,23 @@ async fn read_groups<'a>(
     aggregate: &'a Aggregate,
     usage: &mut Usage,
 ) -> Result<Vec<Vec<Group>>> {
-    let new_group = |keys: Vec<Datum>| -> Result<Group> {
-        Ok(Group { keys, states: aggregate.calls.iter().map(|(_, call)| State::new(call)).collect::<Result<_>>()? })
-    };
     let mut sets: Vec<(Vec<Group>, HashMap<_, usize>)> = aggregate.sets.iter().map(|_| Default::default()).collect();
 
     while input.advance(m).await? {
-        let (mut keys, mut rows) = (Vec::new(), Vec::new());
-        for (_, key) in &aggregate.keys {
-            keys.push(evaluate(m, key).await?);
-        }
-        for (_, call) in &aggregate.calls {
-            rows.push(row_of(m, call).await?);
-        }
+        let row = InputRow::read(m, aggregate).await?;
         for (set, (groups, by_key)) in aggregate.sets.iter().zip(&mut sets) {
-            let index = *by_key.entry(buffer::key(set.iter().map(|key| &keys[*key]))?).or_insert(groups.len());
+            let index = *by_key.entry(buffer::key(set.iter().map(|key| &row.keys[*key]))?).or_insert(groups.len());
             if index == groups.len() {
-                groups.push(new_group(keys.clone())?);
-                usage.add(&[], &keys)?;
-                rows.iter().try_for_each(|row| usage.add(&[], row.as_deref().unwrap_or_default()))?;
+                groups.push(Group::new(aggregate, row.keys.clone())?);
+                usage.add(&[], &row.keys)?;
+                row.calls.iter().try_for_each(|values| usage.add(&[], values.as_deref().unwrap_or_default()))?;
             }
-            for ((state, (_, call)), row) in groups[index].states.iter_mut().zip(&aggregate.calls).zip(&rows) {
-                match (state, row) {
-                    (_, None) => {}
-                    (State::Running(running), Some(row)) => running.add(m, &call.call, row, &call.ty)?,
-                    (State::Collecting(collected), Some(row)) => {
-                        collected.push(row.clone());
-                        usage.add(&[], row)?;
-                    }
-                }
-            }
+            groups[index].add(m, aggregate, &row, usage)?;
         }
     }
     for (set, (groups, _)) in aggregate.sets.iter().zip(&mut sets) {
         if set.is_empty() && groups.is_empty() {
-            groups.push(new_group(vec![Datum::Null; aggregate.keys.len()])?);
+            groups.push(Group::new(aggregate, vec![Datum::Null; aggregate.keys.len()])?);
         }
     }
     Ok(sets.into_iter().map(|(groups, _)| groups).collect())

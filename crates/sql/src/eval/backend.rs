@@ -53,6 +53,11 @@ pub trait TableRows: Send {
     /// Returns true if the rows arrive in the order of [`ScanRequest::order`].
     fn is_ordered(&self) -> bool;
 
+    /// Returns true if the scan is known to have no further rows.
+    fn is_finished(&self) -> bool {
+        false
+    }
+
     /// Returns further rows, or none at the end of the scan.
     ///
     /// # Errors
@@ -107,6 +112,11 @@ pub trait MemoryPool: Send + Sync {
 #[dyn_async]
 #[allow(clippy::missing_errors_doc, reason = "the errors depend on the implementation")]
 pub trait Backend: Send {
+    /// Returns false if the backend has no use for [`Backend::announce`].
+    fn needs_announcements(&self) -> bool {
+        true
+    }
+
     /// Announces a table that the statement may scan. A statement with several scans announces all before the first.
     fn announce(&mut self, table: &Table, restrictions: &[(usize, Restriction)]) -> Result<()>;
 
@@ -121,6 +131,11 @@ pub trait Backend: Send {
         None
     }
 
+    /// Returns true if [`Backend::compute`] will return the input of an aggregate with the rows of each group adjacent.
+    fn is_grouped(&self, _input: &Relation) -> bool {
+        false
+    }
+
     /// Returns the pool that bounds the rows in the evaluator's operators. Without one, a fixed limit applies.
     fn memory_pool(&self) -> Option<Box<dyn MemoryPool>> {
         None
@@ -128,6 +143,11 @@ pub trait Backend: Send {
 
     /// Returns the current row that equals `values` in the columns of `key`, including rows that this statement wrote.
     async fn find_conflict(&mut self, table: &Table, key: &UniqueKey, values: &[Datum]) -> Result<Option<StoredRow>>;
+
+    /// Converts a new row to the form in which the table stores it. Constraints and RETURNING see the result.
+    fn normalize(&self, _table: &Table, _values: &mut [Datum]) -> Result<()> {
+        Ok(())
+    }
 
     /// Adds a row.
     fn insert(&mut self, table: &Table, values: Vec<Datum>) -> Result<RowId>;
@@ -138,13 +158,26 @@ pub trait Backend: Send {
     /// Removes a row.
     fn delete(&mut self, table: &Table, id: &RowId) -> Result<()>;
 
+    /// Returns true if [`Backend::flush`] should be called. The evaluator asks after each row of an INSERT.
+    fn needs_flush(&self) -> bool {
+        false
+    }
+
+    /// Writes the changes so far. The statement may then change their rows again.
+    async fn flush(&mut self) -> Result<()> {
+        Ok(())
+    }
+
     /// Locks a row.
     async fn lock(&mut self, table: &Table, id: &RowId, request: LockRequest) -> Result<Locked>;
+
+    /// Announces further calls of [`Backend::next_identity`].
+    fn reserve_identities(&mut self, _sequence: u32, _count: u32) {}
 
     /// Returns the next value for an identity column.
     async fn next_identity(&mut self, sequence: u32) -> Result<i64>;
 
     /// Runs a function that has no entry in the [registry](crate::functions::lookup) because it needs the catalog or
-    /// the session, such as `nextval` or `current_setting`.
+    /// the session, such as `nextval` or `current_setting`. A set is returned as an array.
     async fn call_session_function(&mut self, function: &Function, arguments: &[Datum]) -> Result<Datum>;
 }

@@ -19,6 +19,11 @@ use std::collections::VecDeque;
 pub(super) trait Operator<'a>: Send {
     /// Writes the next row to its registers, or returns false if there is none.
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool>;
+
+    /// Like [`Operator::next`], without allocating a future. Returns `None` if that is not possible.
+    fn try_next(&mut self, _m: &mut Machine<'a>) -> Option<bool> {
+        None
+    }
 }
 
 /// Work on the current row, which can reject it.
@@ -117,7 +122,11 @@ impl<'a> Cursor<'a> {
         let Some(operator) = &mut self.operator else { return Ok(false) };
         'rows: loop {
             m.step().await?;
-            if !stack::Growing(operator.next(m)).await? {
+            let found = match operator.try_next(m) {
+                Some(found) => found,
+                None => stack::Growing(operator.next(m)).await?,
+            };
+            if !found {
                 return Ok(false);
             }
             for step in &mut self.steps {
@@ -146,7 +155,11 @@ struct Rows {
 #[dyn_async]
 impl<'a> Operator<'a> for Rows {
     async fn next(&mut self, m: &mut Machine<'a>) -> Result<bool> {
-        Ok(self.rows.next().map(|row| m.set_row(&self.columns, &row)).is_some())
+        Ok(self.try_next(m).unwrap_or(false))
+    }
+
+    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
+        Some(self.rows.next().map(|row| m.set_row(&self.columns, &row)).is_some())
     }
 }
 

@@ -127,6 +127,7 @@ impl<'a> Edge<'a> {
         let (subtract, less) =
             (matches!(self.bound, FrameBound::Preceding(_)) != descending, self.is_end != descending);
         let inside = in_range(&Call {
+            name: "in_range",
             arguments: &[candidate.clone(), current.clone(), self.distance.clone(), subtract.into(), less.into()],
             argument_types: offset.in_range.map_or(&[], |function| &function.arguments),
             result_type: &TypeId::BOOL.into(),

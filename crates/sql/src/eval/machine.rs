@@ -3,11 +3,12 @@
 use super::backend::{Backend, RowId};
 use super::buffer::{self, Usage, ValueSet};
 use super::spool::Spool;
-use crate::algebra::{ColumnId, CommonTableId};
+use crate::algebra::{Bound, ColumnId, CommonTableId};
 use crate::functions::Environment;
 use crate::types::Datum;
 use atoll_model::Result;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 use std::task::Poll;
 
 /// The number of steps between two checks for an interrupt.
@@ -28,6 +29,8 @@ pub(super) struct Machine<'a> {
     pub results: HashMap<usize, Datum>,
     /// The right sides of IN, by their address. `None` marks one that must be evaluated for each row.
     pub value_sets: HashMap<usize, Option<ValueSet>>,
+    /// The bounds of the scans that have been opened, by the scan's address and the number of its conditions.
+    pub bounds: BTreeMap<(usize, usize), Arc<[Bound<'a>]>>,
     /// The rows that the statement has inserted, updated or deleted, with the OID of their table.
     pub changed: HashSet<(u32, RowId)>,
     memory: Usage,
@@ -53,7 +56,7 @@ impl<'a> Machine<'a> {
             results: HashMap::new(),
             value_sets: HashMap::new(),
             changed: HashSet::new(),
-
+            bounds: BTreeMap::new(),
             steps: 0,
         }
     }

@@ -11,9 +11,11 @@ mod backend;
 mod buffer;
 mod cursor;
 mod detached;
+mod evaluator;
 mod expression;
 mod fold;
 mod frame;
+mod identities;
 mod join;
 mod limit;
 mod lock;
@@ -34,6 +36,7 @@ pub use backend::{
     Backend, LockRequest, Locked, MemoryPool, Restriction, RowId, ScanRequest, StoredRow, TableRows, TableSize,
 };
 pub use detached::{Detached, evaluate_rows};
+pub use evaluator::{Evaluator, evaluate_constant};
 pub use fold::{Constants, SessionCall};
 
 use crate::algebra::{ColumnId, Plan, Relation};
@@ -49,6 +52,8 @@ use machine::Machine;
 /// row. After an error, the caller must undo the changes so far.
 pub struct Execution<'a> {
     machine: Machine<'a>,
+    /// The relation, until its first row is requested.
+    unopened: Option<&'a Relation>,
     cursor: Cursor<'a>,
     columns: Vec<ColumnId>,
 }
@@ -83,7 +88,7 @@ impl<'a> Execution<'a> {
     ) -> Result<Self> {
         let mut machine = Machine::new(columns, parameters, backend, environment);
         scan::announce(&mut machine, relation)?;
-        Ok(Execution { machine, cursor: operators::lazy(relation, Default::default()), columns: relation.columns() })
+        Ok(Execution { machine, unopened: Some(relation), cursor: Cursor::default(), columns: relation.columns() })
     }
 
     /// Returns the next row, or `None` at the end.
@@ -91,6 +96,22 @@ impl<'a> Execution<'a> {
     /// # Errors
     /// Those of the statement's expressions, constraints and backend.
     pub async fn next_row(&mut self) -> Result<Option<Vec<Datum>>> {
-        Ok(self.cursor.advance(&mut self.machine).await?.then(|| self.machine.row(&self.columns)))
+        Ok(self.advance().await?.then(|| self.machine.row(&self.columns)))
+    }
+
+    /// Moves to the next row. Returns false at the end.
+    ///
+    /// # Errors
+    /// As for [`Execution::next_row`].
+    pub async fn advance(&mut self) -> Result<bool> {
+        if let Some(relation) = self.unopened.take() {
+            self.cursor = operators::open(&mut self.machine, relation, Default::default()).await?;
+        }
+        self.cursor.advance(&mut self.machine).await
+    }
+
+    /// Returns the values of the current row.
+    pub fn values(&self) -> impl Iterator<Item = &Datum> {
+        self.columns.iter().map(|column| self.machine.get(*column))
     }
 }

@@ -17,7 +17,12 @@ pub(super) async fn apply<'a>(m: &mut Machine<'a>, modify: &'a Modify) -> Result
             Action::Nothing => Ok(false),
             Action::Insert(values, on_conflict) => {
                 let row = evaluate_all(m, values).await?;
-                insert(m, modify, &row, on_conflict.as_deref()).await
+                let has_changed = insert(m, modify, row, on_conflict.as_deref()).await?;
+                if m.backend.needs_flush() {
+                    m.backend.flush().await?;
+                    m.changed.clear();
+                }
+                Ok(has_changed)
             }
             Action::Update(assignments) => match claim_old_row(m, modify)? {
                 Some((id, row)) => update(m, modify, &id, row, assignments).await.map(|()| true),
@@ -53,30 +58,20 @@ fn second_change(command: &str) -> Error {
 }
 
 /// Writes a row to the output columns, computes its generated columns, and checks it. Returns the complete row.
-async fn complete<'a>(m: &mut Machine<'a>, modify: &'a Modify, row: &[Datum]) -> Result<Vec<Datum>> {
-    m.set_row(&modify.new_row, row);
+async fn complete<'a>(m: &mut Machine<'a>, modify: &'a Modify, mut row: Vec<Datum>) -> Result<Vec<Datum>> {
+    let table = &modify.table;
+    m.backend.normalize(table, &mut row)?;
+    m.set_row(&modify.new_row, &row);
     for (index, expr) in &modify.generated {
-        let value = evaluate(m, expr).await?;
-        m.set(modify.new_row[*index], value);
+        row[*index] = evaluate(m, expr).await?;
+        m.set(modify.new_row[*index], row[*index].clone());
     }
-    let (row, table) = (m.row(&modify.new_row), &modify.table.name);
-    let settings = m.environment.settings();
-    let violation = |kind, message| {
-        let text = |value: &Datum| if value.is_null() { "null".into() } else { value.to_text(settings) };
-        let detail = format!("Failing row contains ({}).", row.iter().map(text).collect::<Vec<_>>().join(", "));
-        Error::new(kind, message).detail(detail).table(table.as_str())
-    };
-    if let Some((column, _)) =
-        modify.table.columns.iter().zip(&row).find(|(column, value)| column.not_null && value.is_null())
-    {
-        let message =
-            format!("null value in column \"{}\" of relation \"{table}\" violates not-null constraint", column.name);
-        return Err(violation(ErrorKind::NotNullViolation, message));
+    if let Some(index) = table.columns.iter().zip(&row).position(|(column, value)| column.not_null && value.is_null()) {
+        return Err(table.not_null_violation(index, &row, m.environment.settings()));
     }
     for (name, check) in &modify.checks {
         if evaluate(m, check).await? == Datum::Bool(false) {
-            let message = format!("new row for relation \"{table}\" violates check constraint \"{name}\"");
-            return Err(violation(ErrorKind::CheckViolation, message).constraint(name.as_str()));
+            return Err(table.check_violation(name, &row, m.environment.settings()));
         }
     }
     Ok(row)
@@ -85,7 +80,7 @@ async fn complete<'a>(m: &mut Machine<'a>, modify: &'a Modify, row: &[Datum]) ->
 async fn insert<'a>(
     m: &mut Machine<'a>,
     modify: &'a Modify,
-    row: &[Datum],
+    row: Vec<Datum>,
     on_conflict: Option<&'a OnConflict>,
 ) -> Result<bool> {
     let (row, table) = (complete(m, modify, row).await?, &modify.table);
@@ -136,7 +131,7 @@ async fn update<'a>(
     for (index, value) in &assignments.values {
         row[*index] = evaluate(m, value).await?;
     }
-    let row = complete(m, modify, &row).await?;
+    let row = complete(m, modify, row).await?;
     let assigned: Vec<usize> = assignments.values.iter().chain(&modify.generated).map(|(index, _)| *index).collect();
     m.backend.update(&modify.table, id, row, &assigned)
 }

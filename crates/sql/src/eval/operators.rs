@@ -6,7 +6,7 @@ use super::cursor::{Cursor, Operator, Step};
 use super::lock::RowLocks;
 use super::machine::Machine;
 use super::spool::Spool;
-use super::{aggregate, join, limit, scan, sets, sort, source, window};
+use super::{aggregate, identities, join, limit, scan, sets, sort, source, window};
 use crate::algebra::{ColumnId, CommonTable, CommonTableId, Expr, Order, Relation};
 use crate::stack::Growing;
 use crate::types::Datum;
@@ -66,8 +66,13 @@ pub(super) fn open<'a, 'm>(
             Relation::Join(operator) => join::open(m, operator, hints).await?,
             Relation::Aggregate(input, operator) => {
                 let keys = if operator.sets.len() == 1 { hints.keys } else { Vec::new() };
+                let is_grouped = m.backend.is_grouped(input);
                 let input = open(m, input, Hints { keys, ..Hints::default() }.below_map(&operator.keys)).await?;
-                Box::pin(aggregate::open(m, input, operator)).await?
+                if is_grouped {
+                    aggregate::open_grouped(input, operator)
+                } else {
+                    Box::pin(aggregate::open(m, input, operator)).await?
+                }
             }
             Relation::Window(input, operator) => Box::pin(window::open(m, input, operator)).await?,
             Relation::Distinct(input, columns) => {
@@ -83,7 +88,10 @@ pub(super) fn open<'a, 'm>(
             Relation::With(input, tables) => with(m, input, tables)?,
             Relation::CommonTableScan { id, columns, .. } => common_table(m, *id)?.read(columns.clone()),
             Relation::Recursion(operator) => sets::recursion(m, operator),
-            Relation::Modify(input, operator) => open(m, input, Hints::default()).await?.then(Step::Modify(operator)),
+            Relation::Modify(input, operator) => {
+                let rows = open(m, input, Hints::default()).await?;
+                identities::reserving(m, rows, input, operator).then(Step::Modify(operator))
+            }
         })
     }))
 }

@@ -52,6 +52,9 @@ fn compound(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
         ExprKind::Convert(_, only) | ExprKind::Not(only) | ExprKind::Test(_, only) => {
             evaluate(m, only).and_then(|only| combine(m, expr, &[only]))
         }
+        ExprKind::Call(call) if let [only] = call.arguments.as_slice() => {
+            evaluate(m, only).and_then(|only| invoke(m, call, &[only], &expr.ty))
+        }
         ExprKind::Call(call) if let [left, right] = call.arguments.as_slice() => {
             let operands = [evaluate(m, left)?, evaluate(m, right)?];
             invoke(m, call, &operands, &expr.ty)
@@ -136,6 +139,7 @@ pub(super) fn invocation<'c>(
     result_type: &'c Type,
 ) -> Call<'c> {
     Call {
+        name: call.function.name,
         arguments,
         argument_types: &call.argument_types,
         result_type,

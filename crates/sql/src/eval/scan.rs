@@ -16,7 +16,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'a>) -> Result<Cursor<'a>> {
     let mut restrictions = Vec::new();
-    for bound in algebra::bounds(scan, &hints.conditions, &mut |_| true) {
+    let key = (std::ptr::from_ref(scan).addr(), hints.conditions.len());
+    let bounds =
+        m.bounds.entry(key).or_insert_with(|| algebra::bounds(scan, &hints.conditions, &mut |_| true).into()).clone();
+    for bound in bounds.iter() {
         let restriction = match &bound.kind {
             BoundKind::InSubquery(subquery, value) => Some(one_of(subquery::values(m, subquery, value).await?)),
             kind if kind.values().iter().any(|value| value.may_wait()) => {
@@ -49,7 +52,7 @@ pub(super) async fn open<'a>(m: &mut Machine<'a>, scan: &'a Scan, hints: Hints<'
 
 /// Announces the scans of a statement that has several, with the restrictions that are known at its start.
 pub(super) fn announce<'a>(m: &mut Machine<'a>, root: &'a Relation) -> Result<()> {
-    let scans = algebra::scans(root);
+    let scans = if m.backend.needs_announcements() { algebra::scans(root) } else { Vec::new() };
     for (scan, conditions) in scans.iter().filter(|_| scans.len() > 1) {
         let bounds = algebra::bounds(scan, conditions, &mut Expr::is_constant);
         let restrictions = bounds.iter().filter_map(|bound| Some((bound.column, try_restriction(m, &bound.kind)?)));
@@ -102,12 +105,16 @@ impl<'a> Operator<'a> for Scanned {
         if self.batch.len() == 0 {
             self.batch = self.rows.next_rows().await?.into_iter();
         }
-        let Some(row) = self.batch.next() else { return Ok(false) };
+        Ok(self.try_next(m).unwrap_or(false))
+    }
+
+    fn try_next(&mut self, m: &mut Machine<'a>) -> Option<bool> {
+        let Some(row) = self.batch.next() else { return self.rows.is_finished().then_some(false) };
         self.columns.iter().zip(row.values).for_each(|(column, value)| m.set(*column, value));
         if let Some(column) = self.row_id {
             m.set(column, row.id.map_or(Datum::Null, Datum::Bytea));
         }
-        Ok(true)
+        Some(true)
     }
 }
 

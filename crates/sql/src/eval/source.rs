@@ -70,6 +70,13 @@ impl<'a> Operator<'a> for Functions<'a> {
 async fn function_rows<'a>(m: &mut Machine<'a>, function: &'a TableFunction) -> Result<Rows> {
     let ty = function.expr.ty.clone();
     let (rows, yields_fields): (Rows, bool) = match &function.expr.kind {
+        ExprKind::Call(call) if call.function.returns_set && call.code.is_none() => {
+            let elements = match evaluate(m, &function.expr).await? {
+                Datum::Array(array) => array.elements().to_vec(),
+                _ => Vec::new(),
+            };
+            (Box::new(elements.into_iter().map(|element| Ok(vec![element]))), false)
+        }
         ExprKind::Call(call) if call.function.returns_set => {
             let Some(Implementation::Set(code)) = call.code else {
                 return Err(Error::unsupported(format!("function {:?} is not supported", call.function)));
@@ -79,7 +86,7 @@ async fn function_rows<'a>(m: &mut Machine<'a>, function: &'a TableFunction) -> 
                 return Ok(Box::new(std::iter::empty()));
             }
             // `unnest` returns the elements as they are, even if they are row values.
-            let yields_fields = ty.id == TypeId::RECORD && call.function.arguments != [TypeId::ANYARRAY];
+            let yields_fields = ty.id == TypeId::RECORD && call.function.implementation != "array_unnest";
             (code(&scalar::invocation(m, call, &arguments, &ty))?, yields_fields)
         }
         _ => (Box::new(std::iter::once(Ok(vec![evaluate(m, &function.expr).await?]))), false),

@@ -28,6 +28,8 @@ pub trait Environment: Sync {
 /// One call of a function.
 #[derive(Clone, Copy)]
 pub struct Call<'a> {
+    /// The name of the function in SQL.
+    pub name: &'static str,
     /// The arguments, with defaults filled in. A strict function receives no NULL.
     ///
     /// The arguments of a variadic parameter are passed as one array, unless the parameter's type is `"any"`.

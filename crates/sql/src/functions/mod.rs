@@ -8,6 +8,8 @@ mod binary;
 mod call;
 mod datetime;
 mod general;
+mod hash;
+mod introspection;
 mod json;
 mod network;
 mod number;
@@ -16,6 +18,7 @@ mod registry;
 mod string;
 
 pub use call::{Call, Environment};
+pub use json::to_jsonb;
 pub use registry::{Accumulator, Implementation, Rows};
 
 use crate::catalog::Function;
@@ -28,6 +31,8 @@ static REGISTRY: LazyLock<Registry> = LazyLock::new(|| {
     binary::register(&mut registry);
     datetime::register(&mut registry);
     general::register(&mut registry);
+    hash::register(&mut registry);
+    introspection::register(&mut registry);
     json::register(&mut registry);
     network::register(&mut registry);
     number::register(&mut registry);
@@ -49,13 +54,13 @@ mod tests {
     #[test]
     fn each_key_is_in_the_catalog_and_registered_once() {
         assert_eq!(REGISTRY.duplicates, [""; 0]);
-        let is_unknown = |key: &&&str| catalog::functions().iter().all(|function| function.implementation != **key);
+        let is_unknown = |key: &&&str| catalog::all_functions().all(|function| function.implementation != **key);
         assert_eq!(REGISTRY.entries.keys().filter(is_unknown).collect::<Vec<_>>(), [&""; 0]);
     }
 
     #[test]
     fn each_implementation_has_the_kind_of_its_function() {
-        for function in catalog::functions() {
+        for function in catalog::all_functions() {
             let matches = match lookup(function) {
                 Some(Implementation::Scalar(_)) => function.kind == FunctionKind::Plain && !function.returns_set,
                 Some(Implementation::Set(_)) => function.returns_set,

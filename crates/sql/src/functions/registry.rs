@@ -1,6 +1,6 @@
 //! The table that maps the catalog's functions to Rust code.
 //!
-//! Invariant: each key is a value of the `implementation` column in `data/functions.tsv`, and is registered once.
+//! Invariant: each key is a value of the `implementation` column in the catalog, and is registered once.
 
 use super::Call;
 use crate::types::Datum;

@@ -23,7 +23,7 @@ pub enum Datum {
     Int2(i16),
     /// `integer`
     Int4(i32),
-    /// `bigint`
+    /// `bigint` and `xid8`
     Int8(i64),
     /// `real`
     Float4(f32),
@@ -31,13 +31,13 @@ pub enum Datum {
     Float8(f64),
     /// `numeric`
     Numeric(Numeric),
-    /// `oid`
+    /// `oid` and `xid`
     Oid(u32),
     /// `regclass`, `regtype` and the other aliases of `oid`, with the name that they display.
     NamedOid(u32, Arc<str>),
     /// `"char"`
     Char(u8),
-    /// `text`, `varchar`, `name`, `cstring` and untyped literals.
+    /// `text`, `varchar`, `name`, `cstring`, `aclitem`, `pg_node_tree` and untyped literals.
     Text(SmolStr),
     /// `character(n)`, including its padding.
     Bpchar(SmolStr),

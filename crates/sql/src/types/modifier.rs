@@ -25,7 +25,8 @@ const TYPES_WITH_VARIANT: &[TypeId] = &[
     TypeId::OID, TypeId::CHAR, TypeId::TEXT, TypeId::VARCHAR, TypeId::NAME, TypeId::CSTRING, TypeId::UNKNOWN,
     TypeId::BPCHAR, TypeId::BYTEA, TypeId::BIT, TypeId::VARBIT, TypeId::DATE, TypeId::TIME, TypeId::TIMETZ,
     TypeId::TIMESTAMP, TypeId::TIMESTAMPTZ, TypeId::INTERVAL, TypeId::UUID, TypeId::INET, TypeId::CIDR, TypeId::JSON,
-    TypeId::JSONB, TypeId::JSONPATH, TypeId::RECORD, TypeId::VOID,
+    TypeId::JSONB, TypeId::JSONPATH, TypeId::RECORD, TypeId::VOID, TypeId::INT2VECTOR, TypeId::OIDVECTOR, TypeId::XID,
+    TypeId::XID8, TypeId::ACLITEM, TypeId::PG_NODE_TREE,
 ];
 
 impl Type {
@@ -251,7 +252,7 @@ mod tests {
 
     #[test]
     fn supported_types_have_a_variant() -> Result<()> {
-        for (name, expected) in [("_regclass", true), ("_record", true), ("int2vector", false), ("_money", false)] {
+        for (name, expected) in [("_regclass", true), ("_record", true), ("int2vector", true), ("_money", false)] {
             assert_eq!(ty(name, &[])?.is_supported(), expected, "{name}");
         }
         Ok(())

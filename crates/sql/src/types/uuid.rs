@@ -43,6 +43,14 @@ impl Uuid {
         self.0.cmp(&other.0)
     }
 
+    /// Returns the time of a version 7 UUID, in microseconds since the Unix epoch.
+    pub fn unix_micros(self) -> Option<i64> {
+        let high = (u128::from_be_bytes(self.0) >> 64) as u64;
+        // The fraction counts 4096ths of a millisecond.
+        let (millis, version, fraction) = (high >> 16, (high >> 12) & 0xf, high & 0xfff);
+        (version == 7).then(|| (millis * 1000 + fraction * 1000 / 4096).cast_signed())
+    }
+
     /// Appends the comparison key.
     pub fn append_key(&self, out: &mut Vec<u8>) {
         self.encode(out);

@@ -163,7 +163,7 @@ impl Database {
     /// # Errors
     /// Those of the parser and the binder, and 42P05 if the name is in use.
     pub fn prepare(&mut self, name: &str, text: &str, declared_types: Vec<Option<TypeId>>) -> Result<()> {
-        let mut statements = atoll_sql::syntax::parse(text)?;
+        let mut statements = atoll_sql::syntax::parse_standard(text)?;
         if statements.len() > 1 {
             return Err(Error::new(ErrorKind::Syntax, "cannot insert multiple commands into a prepared statement"));
         }

@@ -7,7 +7,7 @@ use super::{Session, State, current_time, functions, unsupported};
 use atoll_e2e::rng::Rng;
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_sql::algebra::{self, Plan, Table};
-use atoll_sql::bind::{Context, Schema};
+use atoll_sql::bind::{Context, Extensions, Schema};
 use atoll_sql::catalog::{Function, TypeId};
 use atoll_sql::eval::Execution;
 use atoll_sql::functions::Environment;
@@ -139,11 +139,11 @@ impl Schema for Scope<'_> {
         self.catalog.schemas.contains(name)
     }
 
-    fn table(&self, schema: &str, name: &str) -> Option<Arc<Table>> {
-        match &self.catalog.find(schema, name)?.definition {
+    fn table(&self, schema: &str, name: &str) -> Result<Option<Arc<Table>>> {
+        Ok(self.catalog.find(schema, name).and_then(|object| match &object.definition {
             Definition::Table(table, _) | Definition::View(table) => Some(Arc::clone(table)),
             Definition::Sequence(_) | Definition::Index { .. } => None,
-        }
+        }))
     }
 
     fn has_session_function(&self, function: &Function) -> bool {
@@ -151,6 +151,10 @@ impl Schema for Scope<'_> {
     }
 
     fn definition_settings(&self) -> Option<&Settings> {
+        None
+    }
+
+    fn extensions(&self) -> Option<&dyn Extensions> {
         None
     }
 }

@@ -144,7 +144,7 @@ impl Connection<'_> {
     }
 
     fn query(&mut self, text: &str) -> Result<()> {
-        let statements = syntax::parse(text)?;
+        let statements = syntax::parse_standard(text)?;
         if statements.is_empty() {
             self.channel.send(response::completion(""));
         }

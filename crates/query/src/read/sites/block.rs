@@ -56,8 +56,8 @@ impl QueryBlock {
         let table = table_of(scan).ok_or("scan of a system table")?;
         let (fragments, site) = table.site_fragments().ok_or("scan of fragments on several sites or on this node")?;
         let columns = match &scan.projection {
-            Some(projection) => projection.iter().map(|i| table.visible[*i]).collect(),
-            None => table.visible.to_vec(),
+            Some(projection) => projection.clone(),
+            None => (0..table.table.columns.len()).collect(),
         };
         let mut ids = fragments.iter().map(|fragment_index| table.table.fragments[*fragment_index].id);
         let fragment = ids.next().ok_or("scan without fragments")?;

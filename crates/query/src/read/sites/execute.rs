@@ -3,9 +3,9 @@
 //! Invariant: the rebuilt plan is equivalent to the plan from which [`super::block`] created the query. All nodes use
 //! the same rules and functions, so the result is the same as the requesting node would have computed.
 
-use crate::pg::functions::SUM_FUNCTION;
 use crate::read::access::AccessPath;
 use crate::read::error::{external, map_error};
+use crate::read::kernels::{MAX, MIN, SUM, checked_arithmetic};
 use crate::read::predicate;
 use crate::read::scan::{FragmentScanExec, ScanPart, ScanReader};
 use crate::read::size::estimate_filtered_rows;
@@ -23,7 +23,6 @@ use datafusion::arrow::datatypes::{Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{Column, JoinType, Result, TableReference};
 use datafusion::datasource::provider_as_source;
-use datafusion::functions::expr_fn::coalesce;
 use datafusion::functions_aggregate::{bool_and_or, count};
 use datafusion::functions_window::expr_fn::{dense_rank, rank, row_number};
 use datafusion::logical_expr::expr::{AggregateFunction, Sort as SortExpr, WindowFunction as WindowCall};
@@ -48,10 +47,9 @@ impl Workspace {
         query: &SiteQuery,
         size: impl Fn(&Replica) -> FragmentStatistics,
     ) -> atoll_model::Result<BatchStream> {
-        let state = &*self.template;
-        let plan = plan(branch, query, size).and_then(|plan| state.optimize(&plan)).map_err(map_error)?;
-        let plan = self.create_physical_plan(state, &plan).await?;
-        self.start(state, plan).map(|(_, batches)| batches)
+        let plan = plan(branch, query, size).and_then(|plan| self.state.optimize(&plan)).map_err(map_error)?;
+        let plan = self.create_physical_plan(&plan).await?;
+        self.start(plan)
     }
 }
 
@@ -194,13 +192,14 @@ impl ExprTranslator<'_> {
                 let (value, pattern) = (Box::new(self.expr(value)?), Box::new(self.expr(pattern)?));
                 Expr::Like(Like::new(false, value, pattern, None, false))
             }
-            SiteExpr::Arithmetic(op, left, right, _) => {
+            SiteExpr::Arithmetic(op, left, right, ty) => {
                 let operator = match op {
                     Arithmetic::Add => Operator::Plus,
                     Arithmetic::Subtract => Operator::Minus,
                     Arithmetic::Multiply => Operator::Multiply,
                 };
-                binary_expr(self.expr(left)?, operator, self.expr(right)?)
+                let operation = if ty.arrow().is_integer() { checked_arithmetic } else { binary_expr };
+                operation(self.expr(left)?, operator, self.expr(right)?)
             }
             SiteExpr::Case { branches, otherwise, .. } => {
                 let branches = branches.iter().map(|(when, then)| {
@@ -210,7 +209,16 @@ impl ExprTranslator<'_> {
                 let otherwise = otherwise.as_deref().map(|e| self.expr(e).map(Box::new)).transpose()?;
                 Expr::Case(Case::new(None, branches.collect::<Result<_>>()?, otherwise))
             }
-            SiteExpr::Coalesce(parts, _) => coalesce(self.translate_all(parts)?),
+            SiteExpr::Coalesce(parts, _) => {
+                let mut values = self.translate_all(parts)?;
+                let last = values.pop().unwrap_or_default();
+                let branch = |value: Expr| (Box::new(value.clone().is_not_null()), Box::new(value));
+                if values.is_empty() {
+                    last
+                } else {
+                    Expr::Case(Case::new(None, values.into_iter().map(branch).collect(), Some(Box::new(last))))
+                }
+            }
             SiteExpr::Widen(inner, ty) => cast(self.expr(inner)?, ty.arrow()),
             SiteExpr::Aggregate { function, argument, distinct, .. } => {
                 let argument = self.argument(argument.as_deref())?;
@@ -245,9 +253,9 @@ impl ExprTranslator<'_> {
 fn aggregate(function: Aggregate) -> Arc<AggregateUDF> {
     match function {
         Aggregate::Count => count::count_udaf(),
-        Aggregate::Sum => SUM_FUNCTION.clone(),
-        Aggregate::Min => crate::pg::functions::MIN.clone(),
-        Aggregate::Max => crate::pg::functions::MAX.clone(),
+        Aggregate::Sum => SUM.clone(),
+        Aggregate::Min => MIN.clone(),
+        Aggregate::Max => MAX.clone(),
         Aggregate::Every => bool_and_or::bool_and_udaf(),
         Aggregate::Any => bool_and_or::bool_or_udaf(),
     }

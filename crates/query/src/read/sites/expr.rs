@@ -87,13 +87,6 @@ impl Scope<'_> {
             Expr::Not(inner) => SiteExpr::Not(boxed(inner)?),
             Expr::IsNull(inner) => SiteExpr::IsNull(boxed(inner)?),
             Expr::IsNotNull(inner) => SiteExpr::Not(Box::new(SiteExpr::IsNull(boxed(inner)?))),
-            Expr::Between(between) => {
-                let value = self.expr(&between.expr)?;
-                let low = compare(Comparison::GreaterOrEqual, value.clone(), self.expr(&between.low)?)?;
-                let high = compare(Comparison::LessOrEqual, value, self.expr(&between.high)?)?;
-                let in_range = SiteExpr::And(vec![low, high]);
-                if between.negated { SiteExpr::Not(Box::new(in_range)) } else { in_range }
-            }
             Expr::InList(InList { expr, list, negated }) => {
                 let list = list.iter().map(|item| self.expr(item)).collect::<Result<_, _>>()?;
                 let in_list = build_in_list(self.expr(expr)?, list)?;
@@ -122,14 +115,6 @@ impl Scope<'_> {
                 };
                 match (arithmetic, call.func.name(), call.args.as_slice()) {
                     (Some(op_kind), _, [left, right]) => self.arithmetic(op_kind, left, right, expr)?,
-                    (_, "coalesce", args) if !args.is_empty() => {
-                        let args = args.iter().map(|a| self.expr(a)).collect::<Result<Vec<_>, _>>()?;
-                        let ty = self.ty(expr)?;
-                        if args.iter().any(|a| a.ty().arrow() != ty.arrow()) {
-                            return Err("coalesce with mixed argument types".into());
-                        }
-                        SiteExpr::Coalesce(args, ty)
-                    }
                     (_, name, _) => return Err(format!("function {name}")),
                 }
             }
@@ -171,7 +156,7 @@ impl Scope<'_> {
     fn case(&self, case: &Case, full_expr: &Expr) -> Result<SiteExpr, Reason> {
         let ty = self.ty(full_expr)?;
         let of_type = |value: SiteExpr| {
-            if crate::pg::origins::is_keyed_text(&value.ty()) {
+            if matches!(value.ty(), SqlType::Jsonb | SqlType::Inet) {
                 return Err(format!("CASE with a result of type {}", value.ty()));
             }
             if value.ty().arrow() == ty.arrow() { Ok(value) } else { Err("CASE with mixed result types".to_owned()) }
@@ -407,8 +392,7 @@ fn widening_cast(value: SiteExpr, to: SqlType) -> Result<SiteExpr, Reason> {
     if from.arrow() == to.arrow() && (is_text(&from) || from == to) && (is_text(&to) || from == to) {
         return Ok(value);
     }
-    // Dropping the fractional-seconds precision does not change the value. Rounding to a lower precision uses `CastTo`,
-    // which is evaluated locally.
+    // Dropping the fractional-seconds precision does not change the value.
     if from.without_second_digits() == to {
         return Ok(value);
     }

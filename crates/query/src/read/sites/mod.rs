@@ -9,7 +9,6 @@
 //! Invariant: the plan returns the same rows. An operation that a site might evaluate differently stays in the engine,
 //! and EXPLAIN shows the reason.
 
-mod average;
 mod block;
 mod execute;
 mod expr;
@@ -20,7 +19,7 @@ mod union_pushdown;
 pub(crate) use scan::SiteQueryExec;
 pub(super) use scan::format_filters;
 pub(super) use semijoin::{MAX_SEMIJOIN_BYTES, MAX_SEMIJOIN_VALUES};
-pub(super) use union_pushdown::{final_phase, has_subquery_or_volatile_call, partial_phase};
+pub(super) use union_pushdown::{final_phase, has_volatile_call, partial_phase};
 
 use super::access::AccessPath;
 use super::localize::table_of;

@@ -4,18 +4,15 @@
 //! Invariant: each branch has the union's columns and column names, so an expression over the union is valid over every
 //! branch.
 
-use super::average::average;
-use super::block::QueryBlock;
 use super::expr::{aggregate_by_name, unaliased};
-use crate::pg::functions::{MAX, MIN, SUM_FUNCTION};
+use crate::read::kernels::{MAX, MIN, SUM};
 use atoll_ports::query;
-use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{DFSchema, Result, ScalarValue};
-use datafusion::functions_aggregate::expr_fn::{bool_and, bool_or, count, sum};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result};
+use datafusion::functions_aggregate::expr_fn::{bool_and, bool_or, sum};
 use datafusion::logical_expr::expr::AggregateFunction;
 use datafusion::logical_expr::{
-    Aggregate, Case, Distinct, Expr, ExprSchemable, Filter, Limit, LogicalPlan, Projection, Sort, SubqueryAlias, Union,
-    cast, lit,
+    Aggregate, Case, Expr, ExprSchemable, Filter, Limit, LogicalPlan, Projection, Sort, SubqueryAlias, Union, cast, lit,
 };
 use std::sync::Arc;
 
@@ -61,19 +58,15 @@ fn map_branches(
 fn push_node_into_union(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     Ok(match &node {
         LogicalPlan::Filter(filter) => match branches(&filter.input)? {
-            Some(inputs) if !has_subquery_or_volatile_call(&node) => {
-                Transformed::yes(map_branches(&inputs, |input| {
-                    Ok(LogicalPlan::Filter(Filter::try_new(filter.predicate.clone(), input)?))
-                })?)
-            }
+            Some(inputs) if !has_volatile_call(&node) => Transformed::yes(map_branches(&inputs, |input| {
+                Ok(LogicalPlan::Filter(Filter::try_new(filter.predicate.clone(), input)?))
+            })?),
             _ => Transformed::no(node),
         },
         LogicalPlan::Projection(projection) => match branches(&projection.input)? {
-            Some(inputs) if !has_subquery_or_volatile_call(&node) => {
-                Transformed::yes(map_branches(&inputs, |input| {
-                    Ok(LogicalPlan::Projection(Projection::try_new(projection.expr.clone(), input)?))
-                })?)
-            }
+            Some(inputs) if !has_volatile_call(&node) => Transformed::yes(map_branches(&inputs, |input| {
+                Ok(LogicalPlan::Projection(Projection::try_new(projection.expr.clone(), input)?))
+            })?),
             _ => Transformed::no(node),
         },
         LogicalPlan::SubqueryAlias(alias) => match branches(&alias.input)? {
@@ -87,16 +80,6 @@ fn push_node_into_union(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
                 Some(rewritten) => Transformed::yes(rewritten),
                 None => Transformed::no(node),
             },
-            None => match decompose_average(aggregate)? {
-                Some(rewritten) => Transformed::yes(rewritten),
-                None => Transformed::no(node),
-            },
-        },
-        LogicalPlan::Distinct(Distinct::All(input)) => match branches(input)? {
-            Some(inputs) => {
-                let distinct = |input| Ok(LogicalPlan::Distinct(Distinct::All(input)));
-                Transformed::yes(LogicalPlan::Distinct(Distinct::All(Arc::new(map_branches(&inputs, distinct)?))))
-            }
             None => Transformed::no(node),
         },
         LogicalPlan::Sort(sort) => match (branches(&sort.input)?, sort.fetch) {
@@ -131,140 +114,78 @@ pub(super) fn limit_row_count(limit: &Limit) -> Option<i64> {
     }
 }
 
-/// Returns true if a node contains a subquery, or a volatile or async function that must not be duplicated.
-pub(crate) fn has_subquery_or_volatile_call(node: &LogicalPlan) -> bool {
-    node.expressions().iter().any(|e| {
-        crate::read::apply::has_subquery(e)
-            || e.is_volatile()
-            || e.exists(|e| Ok(matches!(e, Expr::ScalarFunction(f) if f.func.as_async().is_some()))).unwrap_or(true)
-    })
-}
-
-/// Builds the aggregate that combines one partial value across branches.
-type Combine = fn(Expr) -> Expr;
-
-/// Builds the final value from the combined partial values.
-type Finish = fn(Vec<Expr>) -> Expr;
-
-/// An aggregate decomposed into partial aggregates and the steps that combine them.
-struct DecomposedAggregate {
-    /// The aggregates that each branch computes.
-    partial: Vec<Expr>,
-    /// The combining aggregate for each entry of `partial`.
-    combine: Vec<Combine>,
-    /// Computes the final value from the combined values.
-    finish: Finish,
-}
-
-impl DecomposedAggregate {
-    /// Decomposes an aggregate. Returns `None` if it cannot be decomposed.
-    fn decompose(expr: &Expr) -> Option<DecomposedAggregate> {
-        let Expr::AggregateFunction(AggregateFunction { func, params }) = unaliased(expr) else { return None };
-        let has_no_modifiers = params.filter.is_none() && params.order_by.is_empty() && params.null_treatment.is_none();
-        if params.distinct || !has_no_modifiers {
-            return None;
-        }
-        let single_value = |values: Vec<Expr>| values.into_iter().next().unwrap_or_else(|| lit(ScalarValue::Null));
-        // Without coercion, a sum preserves its input type, which is already the result type of the partial sums.
-        let (combine, finish): (Combine, Finish) = match (func.name(), aggregate_by_name(func.name())) {
-            ("avg", _) => {
-                let [argument] = params.args.as_slice() else { return None };
-                return Some(DecomposedAggregate {
-                    partial: vec![sum(argument.clone()), count(argument.clone())],
-                    combine: vec![sum, sum],
-                    finish: |values| match <[Expr; 2]>::try_from(values) {
-                        Ok([sum, count]) => average(sum, count),
-                        Err(_) => lit(ScalarValue::Null),
-                    },
-                });
-            }
-            (_, Some(query::Aggregate::Count)) => (sum, count_or_zero),
-            (_, Some(query::Aggregate::Sum)) => (|value| SUM_FUNCTION.call(vec![value]), single_value),
-            (_, Some(query::Aggregate::Min)) => (|value| MIN.call(vec![value]), single_value),
-            (_, Some(query::Aggregate::Max)) => (|value| MAX.call(vec![value]), single_value),
-            (_, Some(query::Aggregate::Every)) => (bool_and, single_value),
-            (_, Some(query::Aggregate::Any)) => (bool_or, single_value),
-            (_, None) => return None,
-        };
-        Some(DecomposedAggregate { partial: vec![expr.clone()], combine: vec![combine], finish })
-    }
+/// Returns true if a node calls a volatile function, which must not be duplicated.
+pub(crate) fn has_volatile_call(node: &LogicalPlan) -> bool {
+    node.expressions().iter().any(Expr::is_volatile)
 }
 
 /// Splits an aggregate over a union into partial aggregates in the branches and a final one above. Returns `None` if a
 /// function cannot be decomposed.
 fn split_aggregate(aggregate: &Aggregate, inputs: &[Arc<LogicalPlan>]) -> Result<Option<LogicalPlan>> {
-    let Some(parts) = decompose_all(aggregate) else { return Ok(None) };
-    final_phase(aggregate, map_branches(inputs, |input| partial(aggregate, &parts, input))?)
+    final_phase(aggregate, map_branches(inputs, |input| partial(aggregate, input))?)
 }
 
 /// Returns the partial phase of an aggregate, over its original input.
 pub(crate) fn partial_phase(aggregate: &Aggregate) -> Result<Option<LogicalPlan>> {
-    decompose_all(aggregate).map(|parts| partial(aggregate, &parts, aggregate.input.clone())).transpose()
+    functions(aggregate).map(|_| partial(aggregate, aggregate.input.clone())).transpose()
 }
 
-/// Returns the final phase of an aggregate, over the results of the partial phase.
-pub(crate) fn final_phase(aggregate: &Aggregate, partial: LogicalPlan) -> Result<Option<LogicalPlan>> {
-    let Some(parts) = decompose_all(aggregate) else { return Ok(None) };
-    let columns = columns(&partial);
-    let (groups, values) = columns.split_at(aggregate.group_expr.len());
-    let combine = parts.iter().flat_map(|p| &p.combine).zip(values).map(|(combine, value)| combine(value.clone()));
-    let combined = Aggregate::try_new(Arc::new(partial), groups.to_vec(), combine.collect())?;
-    finish(aggregate, &parts, LogicalPlan::Aggregate(combined)).map(Some)
-}
-
-/// Decomposes an aggregate with `avg` whose input is not a union, so that a site can compute it. Returns `None` if that
-/// does not enable pushdown.
-fn decompose_average(aggregate: &Aggregate) -> Result<Option<LogicalPlan>> {
-    let average = |e: &Expr| matches!(unaliased(e), Expr::AggregateFunction(f) if f.func.name() == "avg");
-    if !aggregate.aggr_expr.iter().any(average) {
-        return Ok(None);
-    }
-    let Some(parts) = decompose_all(aggregate) else { return Ok(None) };
-    let rewritten = partial(aggregate, &parts, aggregate.input.clone())?;
-    if QueryBlock::from_plan(&rewritten).is_err() {
-        return Ok(None);
-    }
-    finish(aggregate, &parts, rewritten).map(Some)
-}
-
-/// Returns the sum of partial counts, or 0 if there are none.
-fn count_or_zero(values: Vec<Expr>) -> Expr {
-    let Some(value) = values.into_iter().next() else { return lit(0i64) };
-    let branch = (Box::new(value.clone().is_null()), Box::new(lit(0i64)));
-    Expr::Case(Case::new(None, vec![branch], Some(Box::new(value))))
-}
-
-fn decompose_all(aggregate: &Aggregate) -> Option<Vec<DecomposedAggregate>> {
-    let has_grouping_sets = aggregate.group_expr.iter().any(|e| matches!(e, Expr::GroupingSet(_)));
-    if has_grouping_sets { None } else { aggregate.aggr_expr.iter().map(DecomposedAggregate::decompose).collect() }
-}
-
-fn columns(plan: &LogicalPlan) -> Vec<Expr> {
-    plan.schema().columns().into_iter().map(Expr::Column).collect()
-}
-
-fn partial(aggregate: &Aggregate, parts: &[DecomposedAggregate], input: Arc<LogicalPlan>) -> Result<LogicalPlan> {
-    let values = parts.iter().flat_map(|p| &p.partial).enumerate();
-    // Use unique aliases, because `count(x)` may be needed both directly and for an average.
+fn partial(aggregate: &Aggregate, input: Arc<LogicalPlan>) -> Result<LogicalPlan> {
+    let values = aggregate.aggr_expr.iter().enumerate();
     let values = values.map(|(index, value)| unaliased(value).clone().alias(format!("part {index}")));
     Ok(LogicalPlan::Aggregate(Aggregate::try_new(input, aggregate.group_expr.clone(), values.collect())?))
 }
 
-/// Projects the combined partial values to the original aggregate's columns and names.
-fn finish(aggregate: &Aggregate, parts: &[DecomposedAggregate], combined: LogicalPlan) -> Result<LogicalPlan> {
-    let columns = columns(&combined);
-    let (groups, mut rest) = columns.split_at(aggregate.group_expr.len());
-    let mut values = groups.to_vec();
-    for part in parts {
-        let (own_values, remaining) = rest.split_at(part.partial.len());
-        values.push((part.finish)(own_values.to_vec()));
-        rest = remaining;
+/// Returns the final phase of an aggregate, over the results of the partial phase. It has the aggregate's columns.
+pub(crate) fn final_phase(aggregate: &Aggregate, partial: LogicalPlan) -> Result<Option<LogicalPlan>> {
+    let Some(functions) = functions(aggregate) else { return Ok(None) };
+    let (keys, mut groups) = (aggregate.group_expr.len(), columns(&partial));
+    let calls = groups.split_off(keys).into_iter().zip(&functions).map(|(value, function)| combine(*function, value));
+    let combined = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(partial), groups, calls.collect())?);
+
+    let mut exprs = Vec::new();
+    for (index, (mut value, (qualifier, field))) in
+        columns(&combined).into_iter().zip(aggregate.schema.iter()).enumerate()
+    {
+        if index >= keys && matches!(functions[index - keys], query::Aggregate::Count) {
+            value = count_or_zero(value);
+        }
+        if value.get_type(combined.schema())? != *field.data_type() {
+            value = cast(value, field.data_type().clone());
+        }
+        exprs.push(value.alias_qualified(qualifier.cloned(), field.name()));
     }
-    let exprs = values.into_iter().zip(aggregate.schema.iter()).map(|(value, (qualifier, field))| {
-        let actual_type = value.get_type(combined.schema())?;
-        let value = if actual_type == *field.data_type() { value } else { cast(value, field.data_type().clone()) };
-        Ok(value.alias_qualified(qualifier.cloned(), field.name()))
-    });
-    let exprs = exprs.collect::<Result<Vec<_>>>()?;
-    Ok(LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(combined))?))
+    Ok(Some(LogicalPlan::Projection(Projection::try_new(exprs, Arc::new(combined))?)))
+}
+
+/// Returns the function of each call, if all calls can be computed in two phases.
+fn functions(aggregate: &Aggregate) -> Option<Vec<query::Aggregate>> {
+    let function = |call: &Expr| {
+        let Expr::AggregateFunction(AggregateFunction { func, params }) = unaliased(call) else { return None };
+        let has_no_modifiers = params.filter.is_none() && params.order_by.is_empty() && params.null_treatment.is_none();
+        aggregate_by_name(func.name()).filter(|_| has_no_modifiers && !params.distinct)
+    };
+    aggregate.aggr_expr.iter().map(function).collect()
+}
+
+/// Returns the call that combines the partial results of a function.
+fn combine(function: query::Aggregate, partial: Expr) -> Expr {
+    match function {
+        query::Aggregate::Count => sum(partial),
+        query::Aggregate::Sum => SUM.call(vec![partial]),
+        query::Aggregate::Min => MIN.call(vec![partial]),
+        query::Aggregate::Max => MAX.call(vec![partial]),
+        query::Aggregate::Every => bool_and(partial),
+        query::Aggregate::Any => bool_or(partial),
+    }
+}
+
+/// Returns the sum of partial counts, or 0 if there are none.
+fn count_or_zero(sum: Expr) -> Expr {
+    let branch = (Box::new(sum.clone().is_null()), Box::new(lit(0i64)));
+    Expr::Case(Case::new(None, vec![branch], Some(Box::new(sum))))
+}
+
+fn columns(plan: &LogicalPlan) -> Vec<Expr> {
+    plan.schema().columns().into_iter().map(Expr::Column).collect()
 }

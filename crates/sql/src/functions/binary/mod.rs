@@ -10,9 +10,13 @@ mod position;
 
 use super::Environment;
 use crate::functions::registry::{Registry, scalar_functions};
-use crate::types::{Datum, Uuid};
+use crate::types::{Datum, TimestampTz, Uuid};
+use atoll_model::{Error, ErrorKind, Result};
 use md5::Md5;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
+
+/// The limit of `gen_random_bytes`, as in the extension `pgcrypto`.
+const MAX_RANDOM_BYTES: i32 = 1024;
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
@@ -22,7 +26,9 @@ pub(super) fn register(registry: &mut Registry) {
         "sha256_bytea" (data: &[u8]) => Sha256::digest(data).to_vec();
         "sha384_bytea" (data: &[u8]) => Sha384::digest(data).to_vec();
         "sha512_bytea" (data: &[u8]) => Sha512::digest(data).to_vec();
+        "gen_random_bytes" (count: i32) => random_bytes(count, call.environment)?;
         "gen_random_uuid" () => random_uuid(call.environment);
+        "uuid_extract_timestamp" (uuid: Uuid) => uuid.unix_micros().map(TimestampTz::from_unix_micros);
     }
     bits::register(registry);
     bytes::register(registry);
@@ -34,6 +40,16 @@ fn md5_hex(data: &[u8]) -> String {
     let mut text = String::new();
     Datum::write_hex(&Md5::digest(data), &mut text);
     text
+}
+
+fn random_bytes(count: i32, environment: &dyn Environment) -> Result<Vec<u8>> {
+    if !(1..=MAX_RANDOM_BYTES).contains(&count) {
+        let message = format!("number of random bytes must be between 1 and {MAX_RANDOM_BYTES}");
+        return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+    }
+    let mut bytes = vec![0; count as usize];
+    environment.secure_random(&mut bytes);
+    Ok(bytes)
 }
 
 /// Returns a UUID of version 4 (RFC 9562).

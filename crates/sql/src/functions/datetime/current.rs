@@ -13,6 +13,7 @@ const TIME_OF_DAY_TEMPLATE: &str = "Dy Mon DD HH24:MI:SS.US YYYY TZ";
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
         "now" () => call.settings().now;
+        "today" () => call.settings().now.to_date(&call.settings().zone)?;
         "statement_timestamp" () => call.environment.statement_time();
         "clock_timestamp" () => call.environment.clock_time();
         "timeofday" () =>

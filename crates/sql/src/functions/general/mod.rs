@@ -12,7 +12,7 @@ use crate::types::{Datum, Type};
 
 pub(super) fn register(registry: &mut Registry) {
     scalar_functions! { registry, call;
-        "=" (a: &Datum, b: &Datum) => a.equals(b)?;
+        "=" | "aclitem_eq" (a: &Datum, b: &Datum) => a.equals(b)?;
         "<>" (a: &Datum, b: &Datum) => !a.equals(b)?;
         "<" (a: &Datum, b: &Datum) => a.compare(b)?.is_lt();
         "<=" (a: &Datum, b: &Datum) => a.compare(b)?.is_le();

@@ -84,7 +84,7 @@ fn split_array<'a>(dimensions: &[Dimension], elements: &'a [Datum]) -> Chunks<'a
 ///
 /// # Errors
 /// 54000 or 54001 if the result exceeds a limit, and those of [`Jsonb::parse`] for a `json` value.
-pub(super) fn to_jsonb(value: &Datum, settings: &Settings) -> Result<Jsonb> {
+pub fn to_jsonb(value: &Datum, settings: &Settings) -> Result<Jsonb> {
     match value {
         Datum::Null => Ok(Jsonb::Null),
         Datum::Bool(value) => Ok(Jsonb::Bool(*value)),

@@ -11,6 +11,8 @@ mod path;
 mod populate;
 mod value;
 
+pub use convert::to_jsonb;
+
 use crate::functions::registry::Registry;
 use atoll_model::{Error, ErrorKind};
 use std::borrow::Cow;

@@ -40,7 +40,7 @@ fn run(key: &str, arguments: &[Datum], result_type: &Type) -> String {
     let mut registry = Registry::default();
     super::register(&mut registry);
     let session = Session(Settings::default());
-    let call = Call { arguments, argument_types: &[], result_type, variadic: false, environment: &session };
+    let call = Call { name: "", arguments, argument_types: &[], result_type, variadic: false, environment: &session };
     let values = match registry.entries[key] {
         Implementation::Scalar(function) => function(&call).map(|value| vec![value]),
         Implementation::Set(function) => {

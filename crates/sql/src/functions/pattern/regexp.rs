@@ -310,6 +310,7 @@ mod tests {
             arguments.iter().map(|&text| text.parse::<i32>().map_or_else(|_| Datum::from(text), Datum::Int4)).collect();
         let (result_type, session) = (Type::from(TypeId::TEXT), Session::default());
         let call = Call {
+            name: "",
             arguments: &arguments,
             argument_types: &[],
             result_type: &result_type,

@@ -1,8 +1,9 @@
 //! Function calls, sort keys and windows.
 //!
-//! Invariant: special syntax such as EXTRACT is written as the ordinary call that it stands for.
+//! Invariant: a [`FunctionCall`] by itself is written as an ordinary call, even if it has special syntax.
 
 use super::expr::Operand;
+use super::special::is_plain;
 use super::{Commas, OperatorName, Quoted, write_if, write_list, write_optional};
 use crate::syntax::tree::{
     Argument, Expr, ExprKind, Frame, FrameBound, FrameExclusion, FrameUnit, FunctionCall, Over, SortDirection, SortKey,
@@ -12,11 +13,14 @@ use std::fmt::{self, Display, Formatter};
 
 impl Display for FunctionCall {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        // These keywords are unreserved, but they start other syntax if a parenthesis follows.
-        if self.name.qualifiers.is_empty() && matches!(self.name.name.as_str(), "cube" | "rollup" | "operator") {
-            write!(f, "\"{}\"(", self.name.name)?;
-        } else {
-            write!(f, "{}(", self.name)?;
+        match (self.name.qualifiers.as_slice(), self.name.name.as_str()) {
+            // These keywords are unreserved, but they start other syntax if a parenthesis follows.
+            ([], name @ ("cube" | "rollup" | "operator")) => write!(f, "\"{name}\"(")?,
+            // These keywords need quotes as the name of a column, but not in a plain call.
+            ([], name @ ("left" | "right" | "substring" | "overlay" | "current_schema")) if is_plain(self) => {
+                write!(f, "{name}(")?;
+            }
+            _ => write!(f, "{}(", self.name)?,
         }
         write_if(f, self.star, "*")?;
         write_if(f, self.distinct, "DISTINCT ")?;

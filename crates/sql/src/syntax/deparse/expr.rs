@@ -1,12 +1,13 @@
 //! Expressions.
 //!
-//! Invariant: an operand is in parentheses exactly if its operator binds too loosely for its place.
+//! Invariant: an operand is in parentheses if its operator binds too loosely for its place, or if nodes of earlier
+//! releases would group it differently in a stored definition.
 
-use super::{Commas, OperatorName, Quoted, quote_literal, separated, write_optional, write_qualifiers};
+use super::{Commas, OperatorName, Quoted, separated, special, write_optional, write_qualifiers};
 use crate::stack::grow;
 use crate::syntax::parser::precedence::Precedence;
 use crate::syntax::tree::{
-    Expr, ExprKind, IsTest, LikeKind, Literal, PathStep, QualifiedName, QuantifiedSource, SessionValue,
+    Expr, ExprKind, IsTest, LikeKind, Literal, PathStep, QualifiedName, QuantifiedSource, Query, SessionValue, TypeName,
 };
 use std::fmt::{self, Display, Formatter};
 
@@ -27,11 +28,25 @@ impl Display for Operand<'_> {
 
 fn left_of(expr: &Expr, level: Precedence) -> Operand<'_> {
     let own = precedence(expr);
-    Operand(expr, own < level || (own == level && !level.is_associative()))
+    let is_signed_base = own == Precedence::Sign && level == Precedence::Exponent;
+    Operand(expr, own < level || (own == level && !level.is_associative()) || is_signed_base)
 }
 
 fn right_of(expr: &Expr, level: Precedence) -> Operand<'_> {
-    Operand(expr, precedence(expr) <= level)
+    Operand(expr, precedence(expr) <= level || is_distinct(expr))
+}
+
+fn is_distinct(expr: &Expr) -> bool {
+    matches!(expr.kind, ExprKind::Distinct { .. })
+}
+
+/// Matches `operand [NOT] IN (query)`. The flag is true for NOT IN.
+fn as_membership(kind: &ExprKind) -> Option<(&Expr, bool, &Query)> {
+    let (kind, negated) = if let ExprKind::Not(operand) = kind { (&operand.kind, true) } else { (kind, false) };
+    let ExprKind::Quantified { left, operator, all: false, right: QuantifiedSource::Subquery(query) } = kind else {
+        return None;
+    };
+    (operator.qualifiers.is_empty() && operator.name == "=").then_some((&**left, negated, &**query))
 }
 
 /// Displays an expression where only PostgreSQL's `b_expr` is valid, as in the default of a column.
@@ -58,6 +73,7 @@ fn is_restricted(expr: &Expr) -> bool {
 /// Returns the level of the outermost operator in the displayed form of `expr`.
 fn precedence(expr: &Expr) -> Precedence {
     match &expr.kind {
+        kind if as_membership(kind).is_some() => Precedence::Predicate,
         ExprKind::Or(_) => Precedence::Or,
         ExprKind::And(_) => Precedence::And,
         ExprKind::Not(_) => Precedence::Not,
@@ -88,6 +104,9 @@ fn is_sign(name: &QualifiedName, operand: &Expr) -> bool {
 
 fn write_expr(f: &mut Formatter<'_>, kind: &ExprKind, level: Precedence) -> fmt::Result {
     let not = |negated: &bool| if *negated { " NOT" } else { "" };
+    if let Some((operand, negated, query)) = as_membership(kind) {
+        return write!(f, "{}{} IN ({query})", left_of(operand, level), not(&negated));
+    }
     match kind {
         ExprKind::Operator { name, left: Some(left), right } => {
             write!(f, "{} {} {}", left_of(left, level), OperatorName(name), right_of(right, level))
@@ -95,7 +114,9 @@ fn write_expr(f: &mut Formatter<'_>, kind: &ExprKind, level: Precedence) -> fmt:
         ExprKind::Operator { name, left: None, right } => write_prefix(f, name, right, level),
         ExprKind::And(operands) => separated(f, operands, " AND ", |f, operand| right_of(operand, level).fmt(f)),
         ExprKind::Or(operands) => separated(f, operands, " OR ", |f, operand| right_of(operand, level).fmt(f)),
-        ExprKind::Not(operand) => write!(f, "NOT {}", Operand(operand, precedence(operand) < level)),
+        ExprKind::Not(operand) => {
+            write!(f, "NOT {}", Operand(operand, precedence(operand) < level || is_distinct(operand)))
+        }
         ExprKind::Quantified { left, operator, all, right } => {
             write!(f, "{} {} {} ", left_of(left, level), OperatorName(operator), if *all { "ALL" } else { "ANY" })?;
             match right {
@@ -104,7 +125,7 @@ fn write_expr(f: &mut Formatter<'_>, kind: &ExprKind, level: Precedence) -> fmt:
             }
         }
         ExprKind::Collate { operand, collation } => write!(f, "{} COLLATE {collation}", left_of(operand, level)),
-        ExprKind::Cast { operand, target } => write!(f, "{}::{target}", left_of(operand, level)),
+        ExprKind::Cast { operand, target } => write_cast(f, operand, target),
         ExprKind::Is { operand, test, negated } => write!(f, "{} IS{} {test}", left_of(operand, level), not(negated)),
         ExprKind::Distinct { left, right, negated } => {
             write!(f, "{} IS{} DISTINCT FROM {}", left_of(left, level), not(negated), right_of(right, level))
@@ -147,11 +168,23 @@ fn write_expr(f: &mut Formatter<'_>, kind: &ExprKind, level: Precedence) -> fmt:
         ExprKind::Least(arguments) => write!(f, "LEAST({})", Commas(arguments)),
         ExprKind::NullIf(value, other) => write!(f, "NULLIF({value}, {other})"),
         ExprKind::Grouping(arguments) => write!(f, "GROUPING({})", Commas(arguments)),
-        ExprKind::Call(call) => call.fmt(f),
+        ExprKind::Call(call) => special::write_call(f, call),
         ExprKind::SessionValue(value, None) => value.fmt(f),
         ExprKind::SessionValue(value, Some(precision)) => write!(f, "{value}({precision})"),
         ExprKind::Default => f.write_str("DEFAULT"),
     }
+}
+
+fn write_cast(f: &mut Formatter<'_>, operand: &Expr, target: &TypeName) -> fmt::Result {
+    if matches!(operand.kind, ExprKind::Literal(Literal::String(_)))
+        && target.name.name == "interval"
+        && target.array_bounds.is_empty()
+        && target.modifiers.iter().all(|modifier| matches!(modifier.kind, ExprKind::Literal(_)))
+        && let Some(fields) = target.to_string().strip_prefix("interval ")
+    {
+        return write!(f, "interval {operand} {fields}");
+    }
+    write!(f, "{}::{target}", left_of(operand, Precedence::Cast))
 }
 
 fn write_prefix(f: &mut Formatter<'_>, name: &QualifiedName, operand: &Expr, level: Precedence) -> fmt::Result {
@@ -201,7 +234,7 @@ impl Display for Literal {
             Literal::Bool(value) => write!(f, "{value}"),
             Literal::Integer(value) => write!(f, "{value}"),
             Literal::Number(text) => f.write_str(text),
-            Literal::String(text) => f.write_str(&quote_literal(text)),
+            Literal::String(text) => write!(f, "'{}'", text.replace('\'', "''")),
             Literal::Bits(text) => match text.strip_prefix('x') {
                 Some(digits) => write!(f, "X'{digits}'"),
                 None => write!(f, "B'{}'", text.get(1..).unwrap_or_default()),

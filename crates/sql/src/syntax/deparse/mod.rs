@@ -8,6 +8,7 @@ mod dml;
 mod expr;
 mod from;
 mod query;
+mod special;
 mod statement;
 mod types;
 

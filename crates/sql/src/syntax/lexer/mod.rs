@@ -7,15 +7,18 @@ mod escape;
 mod scanner;
 mod string;
 
-use super::Keyword;
 use super::tree::{Name, Position};
+use super::{Keyword, Notice};
 use atoll_model::{Error, ErrorKind, Result};
 use scanner::Scanner;
 use smol_str::SmolStr;
+use std::collections::VecDeque;
 use std::ops::Range;
 
 /// The greatest length of an identifier or operator in bytes.
-pub(super) const MAX_NAME_BYTES: usize = 63;
+pub const MAX_NAME_BYTES: usize = 63;
+/// The greatest length of a text in bytes.
+pub const MAX_SQL_BYTES: usize = 64 << 20;
 
 /// The index of a token's decoded text in [`Tokens`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,6 +99,8 @@ pub(super) struct Tokens {
     pub list: Vec<Token>,
     /// The error that [`TokenKind::Invalid`] stands for.
     pub error: Option<Error>,
+    /// The notices about long identifiers, each with the offset of its token's end.
+    pub truncations: VecDeque<(usize, Notice)>,
     values: Vec<SmolStr>,
 }
 
@@ -106,13 +111,14 @@ impl Tokens {
     }
 }
 
-/// Splits `text` into tokens. Fails only for a text that no PostgreSQL client can send.
+/// Splits `text` into tokens. Fails only for a text that is too long or contains a zero byte.
 pub(super) fn tokenize(text: &str) -> Result<Tokens> {
-    if u32::try_from(text.len()).is_err() {
-        return Err(Error::new(ErrorKind::ProgramLimit, "statement is too long"));
+    if text.len() > MAX_SQL_BYTES {
+        return Err(Error::new(ErrorKind::ProgramLimit, "statement is too long")
+            .detail(format!("It has {} bytes; the limit is {MAX_SQL_BYTES}.", text.len())));
     }
-    if text.contains('\0') {
-        return Err(escape::invalid_encoding(&[0]));
+    if let Some(offset) = text.find('\0') {
+        return Err(escape::invalid_encoding(&[0]).position(Position(offset as u32).in_characters(text)));
     }
     let mut scanner = Scanner::new(text);
     let mut list = Vec::with_capacity((text.len() / 3 + 2).min(1024));
@@ -131,7 +137,7 @@ pub(super) fn tokenize(text: &str) -> Result<Tokens> {
         }
     };
     mark_subqueries(&mut list);
-    Ok(Tokens { list, error, values: scanner.into_values() })
+    Ok(Tokens { list, error, truncations: scanner.truncations, values: scanner.values })
 }
 
 /// Sets [`Token::opens_query`]. The meaning of the first parenthesis in `((SELECT …) …` depends on the token after the
@@ -178,7 +184,8 @@ pub(super) fn fold_identifier(word: &str) -> Name {
     }
 }
 
-fn truncate_identifier(name: &str) -> &str {
+/// Returns the longest prefix of `name` that fits into an identifier.
+pub fn truncate_identifier(name: &str) -> &str {
     &name[..name.floor_char_boundary(MAX_NAME_BYTES)]
 }
 
@@ -187,7 +194,16 @@ pub(super) fn error_near(message: &str, text: &str, range: Range<usize>) -> Erro
     let position = Position(range.start as u32).in_characters(text);
     let message = match &text[range] {
         "" => format!("{message} at end of input"),
+        token if token.contains(['\'', '"', '$']) && may_contain_password(text) => {
+            format!("{message} at or near \"'…'\"")
+        }
         token => format!("{message} at or near \"{token}\""),
     };
     Error::new(ErrorKind::Syntax, message).position(position)
+}
+
+/// The password of a role follows PASSWORD, and that of a site can be part of a URL in its OPTIONS.
+fn may_contain_password(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    text.contains("password") || (text.contains("site") && text.contains("options"))
 }

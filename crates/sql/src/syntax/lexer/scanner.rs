@@ -4,27 +4,26 @@
 
 use super::string::{self, Quoting};
 use super::{MAX_NAME_BYTES, Token, TokenKind, ValueIndex, error_near, escape, truncate_identifier};
-use crate::syntax::Keyword;
+use crate::syntax::{Keyword, Notice};
 use atoll_model::Result;
 use smol_str::SmolStr;
 use std::borrow::Cow;
+use std::collections::VecDeque;
 
 pub(super) struct Scanner<'a> {
     text: &'a str,
     offset: usize,
     /// The end of the signs that were split off the last operator. Without it, `+-+-…` would take quadratic time.
     signs_end: usize,
-    values: Vec<SmolStr>,
+    /// The decoded texts that the tokens refer to.
+    pub values: Vec<SmolStr>,
+    /// See [`super::Tokens::truncations`].
+    pub truncations: VecDeque<(usize, Notice)>,
 }
 
 impl<'a> Scanner<'a> {
     pub fn new(text: &'a str) -> Self {
-        Scanner { text, offset: 0, signs_end: 0, values: Vec::new() }
-    }
-
-    /// Returns the decoded texts that the tokens refer to.
-    pub fn into_values(self) -> Vec<SmolStr> {
-        self.values
+        Scanner { text, offset: 0, signs_end: 0, values: Vec::new(), truncations: VecDeque::new() }
     }
 
     pub fn token(&mut self) -> Result<Token> {
@@ -38,7 +37,7 @@ impl<'a> Scanner<'a> {
             }
             [b'"', ..] => {
                 let name = self.quoted(0, Quoting::Identifier)?;
-                TokenKind::QuotedIdentifier(self.store(truncate_identifier(&name)))
+                self.quoted_identifier(&name)
             }
             [b'e' | b'E', b'\'', ..] => {
                 let (value, end) = escape::backslash_string(self.text, start)?;
@@ -54,11 +53,15 @@ impl<'a> Scanner<'a> {
             }
             [b'u' | b'U', b'&', b'"', ..] => {
                 let name = self.unicode_quoted(Quoting::Identifier)?;
-                TokenKind::QuotedIdentifier(self.store(truncate_identifier(&name)))
+                self.quoted_identifier(&name)
             }
             [first, ..] if starts_word(*first) => {
                 self.skip_while(continues_word);
-                Keyword::lookup(&self.text[start..self.offset]).map_or(TokenKind::Word, TokenKind::Keyword)
+                let word = &self.text[start..self.offset];
+                if word.len() > MAX_NAME_BYTES {
+                    self.truncations.push_back((self.offset, Notice::truncated_identifier(&word.to_ascii_lowercase())));
+                }
+                Keyword::lookup(word).map_or(TokenKind::Word, TokenKind::Keyword)
             }
             [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => self.number()?,
             [b'$', b'0'..=b'9', ..] => self.parameter()?,
@@ -88,6 +91,13 @@ impl<'a> Scanner<'a> {
     fn store(&mut self, value: &str) -> ValueIndex {
         self.values.push(SmolStr::new(value));
         ValueIndex(self.values.len() as u32 - 1)
+    }
+
+    fn quoted_identifier(&mut self, name: &str) -> TokenKind {
+        if name.len() > MAX_NAME_BYTES {
+            self.truncations.push_back((self.offset, Notice::truncated_identifier(name)));
+        }
+        TokenKind::QuotedIdentifier(self.store(truncate_identifier(name)))
     }
 
     /// Skips white space and comments.

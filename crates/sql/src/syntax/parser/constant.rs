@@ -47,12 +47,15 @@ fn standard_constant(p: &mut Parser) -> Result<Expr> {
     if has_fields {
         target.modifiers = types::interval_fields(p)?;
     }
+    p.check_precision(&target);
     Ok(cast(operand, target))
 }
 
 /// Parses the string after a type's name and modifiers.
 pub(super) fn after_type_name(p: &mut Parser, name: QualifiedName, modifiers: Vec<Expr>) -> Result<Expr> {
-    Ok(cast(p.nested(string)?, types::scalar_type(name, modifiers)))
+    let target = types::scalar_type(name, modifiers);
+    p.check_precision(&target);
+    Ok(cast(p.nested(string)?, target))
 }
 
 /// Returns a cast that has the position of its type.

@@ -3,10 +3,11 @@
 //! Invariant: the cursor never moves backwards or past the last token. Methods named `at…` only look, `eat…` consume
 //! their tokens if they are present, and all others consume their tokens or return a syntax error.
 
+use super::lenient::{self, Grammar};
 use crate::stack::grow;
 use crate::syntax::lexer::{self, Token, TokenKind, Tokens};
-use crate::syntax::tree::{Identifier, Name, Position};
-use crate::syntax::{Keyword, KeywordCategory, MAX_DEPTH};
+use crate::syntax::tree::{Identifier, Name, Position, TypeName};
+use crate::syntax::{Keyword, KeywordCategory, MAX_DEPTH, Notice};
 use atoll_model::{Error, ErrorKind, Result};
 use smol_str::SmolStr;
 
@@ -15,6 +16,7 @@ use smol_str::SmolStr;
 /// Methods that take `impl Into<TokenKind>` accept a [`Keyword`], a punctuation character such as `'('`, or a kind.
 pub(in crate::syntax) struct Parser<'a> {
     text: &'a str,
+    grammar: Grammar,
     tokens: Tokens,
     index: usize,
     /// The level in the tree of the node that is being parsed.
@@ -22,12 +24,18 @@ pub(in crate::syntax) struct Parser<'a> {
     /// The deepest level of that node's descendants so far.
     deepest: usize,
     open_parentheses: usize,
+    warnings: Vec<Notice>,
 }
 
 impl<'a> Parser<'a> {
     /// Creates a cursor at the first token of `text`.
-    pub fn new(text: &'a str) -> Result<Self> {
-        Ok(Parser { text, tokens: lexer::tokenize(text)?, index: 0, level: 0, deepest: 0, open_parentheses: 0 })
+    pub fn new(text: &'a str, grammar: Grammar) -> Result<Self> {
+        let tokens = lexer::tokenize(text)?;
+        Ok(Parser { text, grammar, tokens, index: 0, level: 0, deepest: 0, open_parentheses: 0, warnings: Vec::new() })
+    }
+
+    pub fn is_lenient(&self) -> bool {
+        self.grammar == Grammar::Lenient
     }
 
     fn token(&self, distance: usize) -> Token {
@@ -211,7 +219,7 @@ impl<'a> Parser<'a> {
     }
 
     pub fn col_id(&mut self) -> Result<Name> {
-        self.name_if(self.at_col_id())
+        self.name_if(self.at_col_id() || lenient::at_name(self))
     }
 
     pub fn type_function_name(&mut self) -> Result<Name> {
@@ -219,7 +227,7 @@ impl<'a> Parser<'a> {
     }
 
     pub fn non_reserved_word(&mut self) -> Result<Name> {
-        self.name_if(self.at_non_reserved_word())
+        self.name_if(self.at_non_reserved_word() || lenient::at_name(self))
     }
 
     pub fn col_label(&mut self) -> Result<Name> {
@@ -320,6 +328,30 @@ impl<'a> Parser<'a> {
         }
         let error = self.error_at(ErrorKind::StatementTooComplex, "stack depth limit exceeded", self.position());
         Err(error.detail(format!("A statement can be nested at most {MAX_DEPTH} levels deep.")))
+    }
+
+    /// Records a warning if the precision of `ty` will be reduced.
+    pub fn check_precision(&mut self, ty: &TypeName) {
+        self.warnings.extend(Notice::reduced_precision(ty));
+    }
+
+    /// Rejects the names since the offset `start` that nodes of earlier releases would quote incorrectly.
+    pub fn check_storable_names(&self, start: usize) -> Result<()> {
+        for token in self.tokens.list[..self.index].iter().rev().take_while(|token| token.range().start >= start) {
+            let TokenKind::QuotedIdentifier(index) = token.kind else { continue };
+            let name = self.tokens.value(index);
+            if name.contains("\\\"") || name.contains("\"\"") {
+                let message = "a name with a double quote after a backslash or another double quote is not supported";
+                return Err(self.error_at(ErrorKind::NotSupported, message, Position(token.start)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes and returns the notices about the tokens consumed so far.
+    pub fn take_notices(&mut self) -> Vec<Notice> {
+        let count = self.tokens.truncations.partition_point(|(end, _)| *end <= self.previous_end());
+        self.tokens.truncations.drain(..count).map(|(_, notice)| notice).chain(self.warnings.drain(..)).collect()
     }
 
     /// Returns the whole text.

@@ -38,7 +38,10 @@ pub(in crate::syntax) fn dml(p: &mut Parser) -> Result<Dml> {
 }
 
 fn insert(p: &mut Parser, with: Option<With>) -> Result<Dml> {
-    p.expect_all(&[K::Insert, K::Into])?;
+    p.expect(K::Insert)?;
+    if !p.eat(K::Into) && !p.is_lenient() {
+        return Err(p.unexpected());
+    }
     let table = TableReference { name: qualified_name(p)?, only: false };
     let target = TargetTable { table, alias: p.optional(K::As, Parser::col_id)? };
     let (columns, overriding, source) = if p.eat_phrase(&[K::Default, K::Values])? {

@@ -91,7 +91,7 @@ fn operation(p: &mut Parser, floor: Precedence, context: Context) -> Result<Expr
 /// Parses the operand to the right of an operator of the given level.
 pub(super) fn right_operand(p: &mut Parser, level: Precedence, context: Context) -> Result<Expr> {
     let operand = p.nested(|p| operation(p, level, context.of_operands()))?;
-    if !level.is_associative() && next_precedence(p, context) == Some(level) {
+    if !level.is_associative() && !p.is_lenient() && next_precedence(p, context) == Some(level) {
         return Err(p.unexpected());
     }
     Ok(operand)
@@ -104,6 +104,7 @@ fn next_precedence(p: &Parser, context: Context) -> Option<Precedence> {
         TokenKind::Keyword(keyword) => match keyword {
             K::Is => Precedence::Is,
             K::Operator => Precedence::Other,
+            K::At if p.is_lenient() => Precedence::TimeZone,
             _ if context == Context::Restricted => return None,
             K::Or => Precedence::Or,
             K::And => Precedence::And,

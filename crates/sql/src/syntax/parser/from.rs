@@ -4,7 +4,7 @@
 
 use super::expr::{expr, function_expr_windowless};
 use super::names::{any_name, function_name, optional_column_names, qualified_name};
-use super::{Parser, query, types};
+use super::{Parser, lenient, query, types};
 use crate::syntax::Keyword as K;
 use crate::syntax::tree::{
     Alias, ColumnType, Expr, FromFunctions, FromItem, Join, JoinCondition, JoinKind, TableReference, TableSample,
@@ -36,7 +36,14 @@ fn join(p: &mut Parser, left: FromItem) -> Result<FromItem> {
     } else if p.eat(K::Natural) {
         (join_kind(p)?, p.nested(operand)?, JoinCondition::Natural)
     } else {
-        (join_kind(p)?, item(p)?, join_condition(p)?)
+        let (kind, right) = (join_kind(p)?, item(p)?);
+        // In a chain of joins, the condition could belong to either.
+        let is_cross = p.is_lenient()
+            && kind == JoinKind::Inner
+            && !matches!(right, FromItem::Join(_))
+            && !p.at(K::On)
+            && !p.at(K::Using);
+        (kind, right, if is_cross { JoinCondition::Cross } else { join_condition(p)? })
     };
     Ok(FromItem::Join(Box::new(Join { kind, left, right, condition, alias: None })))
 }
@@ -100,7 +107,7 @@ pub(super) fn at_function(p: &Parser) -> bool {
     while p.at_nth(distance, '.') {
         distance += 2;
     }
-    p.at_nth(distance, '(') || !p.at_col_id()
+    p.at_nth(distance, '(') || !(p.at_col_id() || lenient::at_name(p))
 }
 
 /// Parses `name`, `name *`, `ONLY name` or `ONLY (name)`.

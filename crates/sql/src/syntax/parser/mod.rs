@@ -10,6 +10,7 @@ mod cursor;
 pub(super) mod dml;
 pub(super) mod expr;
 mod from;
+mod lenient;
 pub(super) mod names;
 pub(super) mod precedence;
 mod predicate;
@@ -23,4 +24,5 @@ mod window;
 mod with;
 
 pub(super) use cursor::Parser;
+pub(super) use lenient::Grammar;
 pub(super) use statement::statement;

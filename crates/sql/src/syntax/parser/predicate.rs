@@ -7,6 +7,7 @@ use super::names::unqualified;
 use super::precedence::Precedence;
 use super::{Parser, call, query, special};
 use crate::syntax::Keyword as K;
+use crate::syntax::lexer::TokenKind;
 use crate::syntax::tree::{Expr, ExprKind, IsTest, LikeKind, Name, Position, QualifiedName, QuantifiedSource};
 use atoll_model::{ErrorKind, Result};
 
@@ -73,7 +74,9 @@ fn predicate_operand(p: &mut Parser) -> Result<Box<Expr>> {
 }
 
 fn between(p: &mut Parser, operand: Expr, negated: bool) -> Result<ExprKind> {
-    let symmetric = !p.eat(K::Asymmetric) && p.eat(K::Symmetric);
+    // Stored definitions can have `!!` in place of SYMMETRIC.
+    let marker = if p.token_text() == "!!" { TokenKind::Operator } else { K::Symmetric.into() };
+    let symmetric = !p.eat(K::Asymmetric) && p.eat(marker);
     let low = Box::new(restricted_expr(p)?);
     p.expect(K::And)?;
     Ok(ExprKind::Between { operand: Box::new(operand), low, high: predicate_operand(p)?, negated, symmetric })

@@ -4,13 +4,19 @@
 
 use super::expr::{expr, expr_in_place};
 use super::names::unqualified;
-use super::{Parser, call, constant, predicate, query, special};
+use super::{Parser, call, constant, lenient, predicate, query, special};
 use crate::syntax::Keyword as K;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::tree::{Expr, ExprKind, PathStep, QualifiedName};
 use atoll_model::Result;
 
 pub(super) fn primary(p: &mut Parser) -> Result<Expr> {
+    let operand = operand(p)?;
+    // PostgreSQL requires parentheses in `(f(x))[1]`.
+    if p.is_lenient() && p.at('[') { with_path(p, operand) } else { Ok(operand) }
+}
+
+fn operand(p: &mut Parser) -> Result<Expr> {
     let position = p.position();
     let kind = match p.peek() {
         TokenKind::Word | TokenKind::QuotedIdentifier(_) => return named(p),
@@ -19,6 +25,7 @@ pub(super) fn primary(p: &mut Parser) -> Result<Expr> {
             return with_path(p, Expr { kind: ExprKind::Parameter(number), position });
         }
         TokenKind::Symbol('(') => return parenthesized(p),
+        TokenKind::Symbol('[') if p.is_lenient() => array_elements(p)?,
         TokenKind::Keyword(K::Case) => case(p)?,
         TokenKind::Keyword(K::Array) => {
             p.advance();
@@ -35,7 +42,11 @@ pub(super) fn primary(p: &mut Parser) -> Result<Expr> {
             p.advance();
             ExprKind::Grouping(p.parenthesized_list(expr)?)
         }
+        _ if p.at_nth(1, '.') && lenient::at_name(p) => return named(p),
         _ => {
+            if let Some(interval) = lenient::interval(p)? {
+                return Ok(interval);
+            }
             if let Some(constant) = constant::unambiguous(p)? {
                 return Ok(constant);
             }
@@ -71,7 +82,7 @@ fn parenthesized(p: &mut Parser) -> Result<Expr> {
 fn named(p: &mut Parser) -> Result<Expr> {
     let position = p.position();
     let names_function = p.at_type_function_name();
-    if !p.at_col_id() {
+    if !p.at_col_id() && !lenient::at_name(p) {
         let name = unqualified(p.type_function_name()?, position);
         return call_or_constant(p, name);
     }

@@ -3,7 +3,7 @@
 //! Invariant: a keyword after an item of the select list is a label only if PostgreSQL allows it without AS.
 
 use super::expr::{Context, expr, expr_in};
-use super::{Parser, from, names, window};
+use super::{Parser, from, lenient, names, window};
 use crate::syntax::Keyword as K;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::tree::{
@@ -56,7 +56,8 @@ pub(super) fn target(p: &mut Parser) -> Result<Target> {
         return Ok(Target { expr, alias: None });
     }
     let expr = expr_in(p, Context::Target)?;
-    let has_alias = p.eat(K::As) || (p.at_col_label() && p.keyword().is_none_or(K::is_bare_label));
+    let has_alias =
+        p.eat(K::As) || (p.at_col_label() && p.keyword().is_none_or(K::is_bare_label)) || lenient::at_bare_label(p);
     Ok(Target { expr, alias: if has_alias { Some(p.col_label()?) } else { None } })
 }
 

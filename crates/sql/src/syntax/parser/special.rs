@@ -5,7 +5,7 @@
 use super::call::{self, new_call, positional, system_call};
 use super::expr::{Context, expr, expr_in, restricted_expr};
 use super::names::{system_name, unqualified};
-use super::{Parser, constant, types};
+use super::{Parser, constant, lenient, types};
 use crate::syntax::Keyword as K;
 use crate::syntax::lexer::TokenKind;
 use crate::syntax::tree::{Argument, Expr, ExprKind, Literal, Name, Position, QualifiedName, SessionValue};
@@ -74,6 +74,7 @@ fn session_value(p: &mut Parser, keyword: K) -> Result<Option<ExprKind>> {
         _ => return Ok(None),
     };
     p.advance();
+    lenient::skip_empty_parentheses(p);
     let precision = if has_precision && p.at('(') { Some(p.parenthesized(Parser::integer)?) } else { None };
     Ok(Some(ExprKind::SessionValue(value, precision)))
 }

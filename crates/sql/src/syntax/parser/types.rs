@@ -31,6 +31,7 @@ type SystemType = (&'static str, Vec<Expr>);
 pub(in crate::syntax) fn type_name(p: &mut Parser) -> Result<TypeName> {
     let set_of = p.eat(K::Setof);
     let scalar = simple_type_name(p)?;
+    p.check_precision(&scalar);
     let mut array_bounds = Vec::new();
     if p.eat(K::Array) {
         let size = p.optional('[', Parser::integer)?;

@@ -2,6 +2,7 @@
 //!
 //! PostgreSQL 15's parser accepts each line of `accepted.sql` and reports the errors in `rejected.tsv`.
 
+mod compatibility;
 mod limits;
 mod mutation;
 
@@ -35,7 +36,7 @@ fn valid_statements_round_trip() {
 fn errors_match_postgresql() {
     for row in REJECTED.lines().skip(1) {
         let text = row.split('\t').next().unwrap();
-        let error = parse(text).expect_err(text);
+        let error = super::parse_standard(text).expect_err(text);
         let position = error.position_in_statement().unwrap_or(0);
         assert_eq!(format!("{text}\t{}\t{position}\t{}", error.kind().sqlstate(), error.message()), row);
     }
@@ -81,13 +82,15 @@ fn expressions_are_displayed_in_canonical_form() {
         ("((a + b)) * (c * d) + (e / f)", "(a + b) * (c * d) + e / f"),
         ("(a and b) and (c and d) or (not e)", "a AND b AND (c AND d) OR NOT e"),
         ("CAST(-1 AS int) != - (- a)", "(-1)::integer <> -(-a)"),
-        ("a not in (select 1)", "NOT a = ANY (SELECT 1)"),
-        ("trim(leading a from b)", "pg_catalog.ltrim(b, a)"),
-        ("position(a in b)", "pg_catalog.\"position\"(b, a)"),
-        ("substring(a for 2)", "pg_catalog.\"substring\"(a, 1, 2::integer)"),
+        ("a not in (select 1)", "a NOT IN (SELECT 1)"),
+        ("a is distinct from b or -c ^ 2 > 0", "(a IS DISTINCT FROM b) OR (-c) ^ 2 > 0"),
+        ("extract(YEAR from a) || left(b, 1)", "EXTRACT(year FROM a) || left(b, 1)"),
+        ("trim(leading a from b)", "TRIM(LEADING a FROM b)"),
+        ("position(a in b)", "POSITION(a IN b)"),
+        ("substring(a for 2)", "SUBSTRING(a FROM 1 FOR 2::integer)"),
         ("a at time zone b", "pg_catalog.timezone(b, a)"),
         ("char 'a' || 'b'::char", "'a'::pg_catalog.bpchar || 'b'::character(1)"),
-        ("interval '1' day to second(2)", "'1'::interval day to second(2)"),
+        ("interval '1' day to second(2)", "interval '1' day to second(2)"),
         ("ÄB.\"Cd\".Ef", "\"Äb\".\"Cd\".ef"),
     ] {
         assert_eq!(parse_expression(text).unwrap().to_string(), expected);

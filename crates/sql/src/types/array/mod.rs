@@ -50,6 +50,18 @@ struct Contents {
     elements: Vec<Datum>,
     /// The sum of the elements' sizes.
     size: usize,
+    /// True for an `int2vector` or `oidvector`, which has its own text format.
+    is_vector: bool,
+}
+
+impl Contents {
+    fn new(element_type: TypeId, mut dimensions: Vec<Dimension>, elements: Vec<Datum>) -> Contents {
+        if elements.is_empty() {
+            dimensions.clear();
+        }
+        let size = Datum::total_size(&elements);
+        Contents { element_type, dimensions, elements, size, is_vector: false }
+    }
 }
 
 impl Array {
@@ -71,12 +83,19 @@ impl Array {
         Array::from_parts(element_type, vec![Dimension::with_length(1, elements.len())], elements)
     }
 
-    fn from_parts(element_type: TypeId, mut dimensions: Vec<Dimension>, elements: Vec<Datum>) -> Array {
-        if elements.is_empty() {
-            dimensions.clear();
-        }
-        let size = Datum::total_size(&elements);
-        Array(Arc::new(Contents { element_type, dimensions, elements, size }))
+    /// Creates an `int2vector` or `oidvector`. Its subscripts start at 0, and spaces separate the elements in its text.
+    pub fn vector(element_type: TypeId, elements: Vec<Datum>) -> Array {
+        let dimensions = vec![Dimension::with_length(0, elements.len())];
+        Array(Arc::new(Contents { is_vector: true, ..Contents::new(element_type, dimensions, elements) }))
+    }
+
+    /// Returns true for an `int2vector` or `oidvector`.
+    pub(super) fn is_vector(&self) -> bool {
+        self.0.is_vector
+    }
+
+    fn from_parts(element_type: TypeId, dimensions: Vec<Dimension>, elements: Vec<Datum>) -> Array {
+        Array(Arc::new(Contents::new(element_type, dimensions, elements)))
     }
 
     /// Creates the array `ARRAY[a, b, …]` from arrays or NULLs. It has one more dimension than its parts.

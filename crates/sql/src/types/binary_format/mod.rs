@@ -10,8 +10,8 @@ pub(super) use reader::{Reader, read_exactly};
 
 use super::modifier::MAX_NAME_BYTES;
 use super::{
-    Bits, Date, Datum, Inet, Interval, JsonPath, Jsonb, Numeric, Settings, Time, TimeTz, Timestamp, TimestampTz, Type,
-    Uuid,
+    Array, Bits, Date, Datum, Inet, Interval, JsonPath, Jsonb, Numeric, Settings, Time, TimeTz, Timestamp, TimestampTz,
+    Type, Uuid,
 };
 use crate::catalog::TypeId;
 use crate::stack;
@@ -28,16 +28,19 @@ impl Datum {
             TypeId::BOOL => Datum::Bool(u8::from_be_bytes(read_exactly(bytes)?) != 0),
             TypeId::INT2 => Datum::Int2(i16::from_be_bytes(read_exactly(bytes)?)),
             TypeId::INT4 => Datum::Int4(i32::from_be_bytes(read_exactly(bytes)?)),
-            TypeId::INT8 => Datum::Int8(i64::from_be_bytes(read_exactly(bytes)?)),
+            TypeId::INT8 | TypeId::XID8 => Datum::Int8(i64::from_be_bytes(read_exactly(bytes)?)),
             TypeId::FLOAT4 => Datum::Float4(f32::from_be_bytes(read_exactly(bytes)?)),
             TypeId::FLOAT8 => Datum::Float8(f64::from_be_bytes(read_exactly(bytes)?)),
             TypeId::NUMERIC => Datum::Numeric(Numeric::decode(bytes)?),
-            TypeId::OID => Datum::Oid(u32::from_be_bytes(read_exactly(bytes)?)),
+            TypeId::OID | TypeId::XID => Datum::Oid(u32::from_be_bytes(read_exactly(bytes)?)),
             TypeId::CHAR => Datum::Char(u8::from_be_bytes(read_exactly(bytes)?)),
             TypeId::NAME => decode_name(bytes)?,
             TypeId::TEXT | TypeId::VARCHAR | TypeId::BPCHAR | TypeId::CSTRING | TypeId::UNKNOWN | TypeId::JSON => {
                 return Datum::parse(Datum::validate_utf8(bytes)?, ty, settings);
             }
+            TypeId::ACLITEM | TypeId::PG_NODE_TREE => Datum::from(Datum::validate_utf8(bytes)?),
+            TypeId::INT2VECTOR => decode_vector(bytes, TypeId::INT2, settings)?,
+            TypeId::OIDVECTOR => decode_vector(bytes, TypeId::OID, settings)?,
             TypeId::BYTEA => Datum::from(bytes),
             TypeId::BIT | TypeId::VARBIT => Datum::Bits(Bits::decode(bytes)?),
             TypeId::DATE => Datum::Date(Date::decode(bytes)?),
@@ -112,6 +115,12 @@ impl Datum {
         let message = format!("invalid byte sequence for encoding \"UTF8\": {}", shown.join(" "));
         Err(Error::new(ErrorKind::InvalidEncoding, message))
     }
+}
+
+/// Reads an `int2vector` or `oidvector`, which has the binary format of an array.
+fn decode_vector(bytes: &[u8], element_type: TypeId, settings: &Settings) -> Result<Datum> {
+    let array = composite::decode_array(bytes, &element_type.into(), settings)?;
+    Ok(Array::vector(element_type, array.elements().to_vec()).into())
 }
 
 /// Reads a `name`. Unlike the text format, the binary format does not truncate it.

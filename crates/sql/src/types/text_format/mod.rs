@@ -7,6 +7,7 @@ mod array;
 mod bytea;
 mod primitive;
 mod record;
+mod vector;
 
 use super::{
     Bits, Date, Datum, Inet, Interval, JsonPath, Jsonb, Numeric, Settings, Time, TimeTz, Timestamp, TimestampTz, Type,
@@ -28,15 +29,18 @@ impl Datum {
             TypeId::BOOL => Datum::Bool(primitive::parse_bool(text)?),
             TypeId::INT2 => Datum::Int2(primitive::parse_integer(text, ty.id)?),
             TypeId::INT4 => Datum::Int4(primitive::parse_integer(text, ty.id)?),
-            TypeId::INT8 => Datum::Int8(primitive::parse_integer(text, ty.id)?),
+            TypeId::INT8 | TypeId::XID8 => Datum::Int8(primitive::parse_integer(text, ty.id)?),
             TypeId::FLOAT4 => Datum::Float4(float::parse_f32(text)?),
             TypeId::FLOAT8 => Datum::Float8(float::parse_f64(text)?),
             TypeId::NUMERIC => Datum::Numeric(Numeric::parse(text)?),
-            TypeId::OID => Datum::Oid(primitive::parse_oid(text)?),
+            TypeId::OID | TypeId::XID => Datum::Oid(primitive::parse_oid(text)?),
             TypeId::CHAR => Datum::Char(primitive::parse_char(text)),
             TypeId::TEXT | TypeId::VARCHAR | TypeId::NAME | TypeId::CSTRING | TypeId::UNKNOWN => {
                 Datum::from(check_text(text)?)
             }
+            TypeId::ACLITEM | TypeId::PG_NODE_TREE => Datum::from(check_text(text)?),
+            TypeId::INT2VECTOR => Datum::Array(vector::parse(text, TypeId::INT2, settings)?),
+            TypeId::OIDVECTOR => Datum::Array(vector::parse(text, TypeId::OID, settings)?),
             TypeId::BPCHAR => Datum::Bpchar(check_text(text)?.into()),
             TypeId::BYTEA => bytea::parse(text)?,
             TypeId::BIT | TypeId::VARBIT => Datum::Bits(Bits::parse(text)?),
@@ -137,6 +141,7 @@ fn write(value: &Datum, settings: &Settings, out: &mut String) -> Result<()> {
         Datum::Cidr(value) => value.write(true, out),
         Datum::Jsonb(value) => value.write(out),
         Datum::JsonPath(value) => value.write(out),
+        Datum::Array(value) if value.is_vector() => vector::write(value, settings, out),
         Datum::Array(value) => array::write(value, settings, out)?,
         Datum::Record(value) => stack::grow(|| record::write(value, settings, out))?,
     }

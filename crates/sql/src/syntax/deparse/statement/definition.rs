@@ -32,7 +32,8 @@ impl Display for CreateIndex {
 impl Display for CreateView {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write_create(f, self.or_replace, self.persistence)?;
-        write!(f, "{} VIEW {}", when(self.recursive, " RECURSIVE"), self.name)?;
+        write!(f, "{} VIEW", when(self.recursive, " RECURSIVE"))?;
+        write!(f, "{} {}", when(self.if_not_exists, IF_NOT_EXISTS), self.name)?;
         write_column_names(f, &self.columns)?;
         write_parenthesized(f, " WITH ", &self.options)?;
         write!(f, " AS {}", self.query)?;

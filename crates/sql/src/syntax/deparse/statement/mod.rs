@@ -13,7 +13,7 @@ mod session;
 mod table;
 
 use super::{Commas, Quoted, quote_literal, write_if, write_optional};
-use crate::syntax::tree::{Name, Persistence, Phrase, Statement};
+use crate::syntax::tree::{ExprKind, Name, Persistence, Phrase, Statement};
 use std::fmt::{self, Display, Formatter};
 
 impl Display for Statement {
@@ -79,7 +79,11 @@ impl Display for Statement {
                 write!(f, "DO {}", quote_literal(code))?;
                 write_string(f, " LANGUAGE ", language)
             }
-            Statement::Call(call) => write!(f, "CALL {call}"),
+            Statement::Call(call) => match &call.kind {
+                // CALL does not accept the special syntax of functions such as TRIM.
+                ExprKind::Call(call) => write!(f, "CALL {call}"),
+                _ => write!(f, "CALL {call}"),
+            },
 
             Statement::CreateTable(table) => table.fmt(f),
             Statement::AlterTable(alter) => alter.fmt(f),

@@ -39,6 +39,7 @@ pub(super) fn create_view(
     persistence: Persistence,
     recursive: bool,
 ) -> Result<Statement> {
+    let if_not_exists = p.is_lenient() && words::if_not_exists(p)?;
     let name = names::qualified_name(p)?;
     let columns = if recursive { p.parenthesized_list(Parser::col_id)? } else { names::optional_column_names(p)? };
     let options = option::with_options(p)?;
@@ -56,7 +57,8 @@ pub(super) fn create_view(
             position,
         ));
     }
-    let view = CreateView { name, or_replace, persistence, recursive, columns, options, query, check_option };
+    let view =
+        CreateView { name, or_replace, if_not_exists, persistence, recursive, columns, options, query, check_option };
     Ok(Statement::CreateView(Box::new(view)))
 }
 

@@ -72,7 +72,7 @@ fn alterable_option(p: &mut Parser) -> Result<Option<RoleOption>> {
     let option = if eat(p, "PASSWORD NULL") {
         RoleOption::Password(None)
     } else if p.eat(Keyword::Password) || clause(p, "ENCRYPTED PASSWORD")? {
-        RoleOption::Password(Some(Secret(p.string()?)))
+        RoleOption::Password(Some(Secret(if p.is_lenient() { words::text(p)? } else { p.string()? })))
     } else if words::at(p, "UNENCRYPTED PASSWORD") {
         let error = p.error_at(ErrorKind::NotSupported, "UNENCRYPTED PASSWORD is no longer supported", p.position());
         return Err(error.hint("Remove UNENCRYPTED to store the password in encrypted form instead."));

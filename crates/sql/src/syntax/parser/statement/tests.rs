@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use crate::syntax::parse;
 use crate::syntax::tree::Statement;
+use crate::syntax::{parse, parse_standard};
 use atoll_model::Error;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
@@ -20,7 +20,7 @@ fn statement(text: &str) -> Statement {
 }
 
 fn error(text: &str) -> Error {
-    parse(text).expect_err(text)
+    parse_standard(text).expect_err(text)
 }
 
 fn assert_round_trip(tree: &Statement) {

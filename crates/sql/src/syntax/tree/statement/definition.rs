@@ -29,6 +29,7 @@ pub struct CreateView {
     pub name: QualifiedName,
     pub or_replace: bool,
     pub persistence: Persistence,
+    pub if_not_exists: bool,
     /// The query may refer to the view itself.
     pub recursive: bool,
     pub columns: Vec<Name>,

@@ -1,0 +1,135 @@
+//! What a running statement can access of its session. The crate `session` implements it.
+//!
+//! Invariant: no method blocks. An operation that may wait returns a future, so that it can be cancelled.
+
+mod advice;
+mod advisory;
+mod random;
+mod totals;
+
+pub use advice::FilterColumns;
+pub use advisory::{AdvisoryCall, AdvisoryScope};
+pub use random::RandomGenerator;
+pub use totals::{StatementTotals, Totals};
+
+use atoll_model::{Consumer, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
+use futures::future::BoxFuture;
+use std::fmt;
+use std::sync::Arc;
+
+/// The session's user, role and time zone, on which the constants in its plans depend.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Identity {
+    /// The user that connected.
+    pub session_user: Arc<str>,
+    /// The role whose privileges apply: the session user, or the role chosen by SET ROLE.
+    pub current_user: Arc<str>,
+    /// The session's time zone.
+    pub zone: Zone,
+}
+
+impl Identity {
+    /// Creates the identity of a newly connected user, in UTC.
+    pub fn of(user: &str) -> Self {
+        let user: Arc<str> = user.into();
+        Identity { session_user: user.clone(), current_user: user, zone: Zone::UTC }
+    }
+}
+
+/// The interface through which functions and system views access the current session.
+pub trait SessionAccess: Send + Sync + fmt::Debug {
+    /// Implements `pg_backend_pid()`.
+    fn process_id(&self) -> i32;
+    /// Implements `txid_current()`.
+    fn transaction_id(&self) -> u64;
+    /// Implements `now()`: returns the transaction start time in microseconds since the Unix epoch.
+    fn transaction_start(&self) -> i64;
+    /// Implements `current_setting(…)`. Returns `None` for an unknown setting.
+    fn setting(&self, name: &str) -> Option<String>;
+    /// Implements `set_config(…)`. `None` resets the setting. Returns the new value.
+    ///
+    /// # Errors
+    /// `UndefinedObject` or `InvalidParameterValue`.
+    fn set_setting(&self, name: &str, value: Option<&str>, local: bool) -> Result<String>;
+    /// Returns all settings and their values.
+    fn settings(&self) -> Vec<(&'static str, String)>;
+    /// Returns true if the session's role may read a table.
+    fn may_select(&self, table: RelationId) -> bool;
+    /// Returns the rows of `pg_prepared_statements`.
+    fn prepared_statements(&self) -> Vec<Row>;
+    /// Returns the rows of `pg_cursors`.
+    fn cursors(&self) -> Vec<Row>;
+    /// Returns one row per session on this node: process ID, user, application, session start, transaction start,
+    /// statement start, last state change, state, transaction ID and statement.
+    fn sessions(&self) -> Vec<Row>;
+    /// Implements `pg_cancel_backend(…)`. Returns true if the session exists.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`.
+    fn cancel(&self, process_id: i32) -> Result<bool>;
+    /// Returns the rows of `atoll.statements`.
+    fn statements(&self) -> Vec<StatementTotals>;
+    /// Returns the rows of `atoll.history`.
+    fn history(&self) -> Vec<Row>;
+    /// Returns this node's request statistics for an endpoint.
+    fn endpoint_stats(&self, endpoint: RelationId) -> Totals;
+    /// Returns the numbers of statements on this node that have read and written a replica.
+    fn replica_usage(&self, fragment: FragmentId, site: SiteId) -> [u64; 2];
+    /// Returns the rows of `atoll.cached_answers`.
+    fn cached_results(&self) -> Vec<Row>;
+    /// Implements `atoll.locate(…)`: returns the name of the fragment for a key whose values are in text format.
+    fn locate<'a>(&'a self, table: &'a str, key: &'a [&'a str]) -> BoxFuture<'a, Result<Option<String>>>;
+    /// Implements `pg_stat_statements_reset()`.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`.
+    fn reset_statement_stats(&self) -> Result<()>;
+    /// Returns the row of `atoll.cache`.
+    fn cache(&self) -> Row;
+    /// Implements `atoll.clear_cache()`.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`.
+    fn clear_cache(&self) -> Result<()>;
+    /// Returns the last error of the job identified by `table`, if this node has recorded one and the session may see
+    /// it.
+    fn job_error(&self, table: RelationId) -> Option<String>;
+    /// Returns the size in bytes of one replica of a fragment.
+    fn fragment_bytes(&self, table: &Table, fragment: FragmentId) -> u64;
+    /// Returns true if a consumer processes many events with each execution of its statements.
+    fn consumer_batching(&self, consumer: &Consumer) -> bool;
+    /// Returns the generator of `random()`.
+    fn random(&self) -> &Arc<RandomGenerator>;
+    /// Implements `nextval(…)`.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege` or `SequenceExhausted`.
+    fn advance_sequence<'a>(&'a self, sequence: &'a Sequence) -> BoxFuture<'a, Result<i64>>;
+    /// Implements `setval(…)`.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege` or `InvalidParameterValue`.
+    fn position_sequence<'a>(&'a self, sequence: &'a Sequence, value: i64, called: bool) -> BoxFuture<'a, Result<()>>;
+    /// Records a value that a sequence has generated, for `currval` and `lastval`.
+    fn record_sequence_value(&self, sequence: RelationId, value: i64);
+    /// Implements `currval(…)`.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState`.
+    fn current_value(&self, sequence: &Sequence) -> Result<i64>;
+    /// Implements `lastval()`.
+    ///
+    /// # Errors
+    /// `NotInPrerequisiteState`.
+    fn last_value(&self) -> Result<i64>;
+    /// Implements `atoll.resolve_transaction(…)`.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`, or an error of the sites that hold the transaction.
+    fn resolve_transaction<'a>(&'a self, name: &'a str, commit: bool) -> BoxFuture<'a, Result<u64>>;
+    /// Implements `pg_advisory_lock(…)` and related functions. Returns true if the operation succeeded.
+    ///
+    /// # Errors
+    /// `LockTimeout`.
+    fn advisory(&self, call: AdvisoryCall) -> BoxFuture<'_, Result<bool>>;
+}

@@ -1,0 +1,147 @@
+//! Views of this node's sessions and statement statistics.
+
+use super::table::{Context, Declaration, async_table, b, o, optional_float, optional_text, t, table};
+use crate::access::StatementTotals;
+use crate::rows::number;
+use crate::system::definitions as def;
+use atoll_model::{Row, Value};
+use atoll_ports::cluster::NodeTransactionId;
+use futures::FutureExt as _;
+
+/// Returns the activity views in `pg_catalog`.
+pub(super) fn tables() -> Vec<Declaration> {
+    vec![
+        table(
+            "pg_stat_activity",
+            "datid:oid datname:name pid:int4 leader_pid:int4 usesysid:oid usename:name application_name:text \
+             client_addr:inet client_hostname:text client_port:int4 backend_start:timestamptz xact_start:timestamptz \
+             query_start:timestamptz state_change:timestamptz wait_event_type:text wait_event:text state:text \
+             backend_xid:int8 backend_xmin:int8 query_id:int8 query:text backend_type:text",
+            |s| {
+                let row = |entry: Row| {
+                    let [
+                        pid,
+                        user,
+                        application,
+                        backend_start,
+                        transaction,
+                        query_start,
+                        state_change,
+                        state,
+                        xid,
+                        query,
+                    ] = <[Value; 10]>::try_from(entry).ok()?;
+                    let oid = match &user {
+                        Value::Text(name) => o(def::role_oid(s.catalog, name)),
+                        _ => Value::Null,
+                    };
+                    let null = || Value::Null;
+                    Some(vec![
+                        o(def::DATABASE),
+                        t("atoll"),
+                        pid,
+                        null(),
+                        oid,
+                        user,
+                        application,
+                        null(),
+                        null(),
+                        null(),
+                        backend_start,
+                        transaction,
+                        query_start,
+                        state_change,
+                        null(),
+                        null(),
+                        state,
+                        xid,
+                        null(),
+                        null(),
+                        query,
+                        t("client backend"),
+                    ])
+                };
+                s.session.sessions().into_iter().filter_map(row).collect()
+            },
+        ),
+        table(
+            "pg_stat_statements",
+            "userid:oid dbid:oid toplevel:bool queryid:int8 query:text plans:int8 total_plan_time:float8 calls:int8 \
+             total_exec_time:float8 min_exec_time:float8 max_exec_time:float8 mean_exec_time:float8 \
+             stddev_exec_time:float8 rows:int8",
+            |s| {
+                let row = |StatementTotals { user, normalized_text, totals, .. }| {
+                    let id = Value::Int8(atoll_model::hash_values(&[&t(&user), &t(&normalized_text)]).cast_signed());
+                    vec![
+                        o(def::role_oid(s.catalog, &user)),
+                        o(def::DATABASE),
+                        b(true),
+                        id,
+                        t(normalized_text),
+                        Value::Null,
+                        Value::Null,
+                        number(totals.calls),
+                        Value::Float8(totals.total_ms),
+                        Value::Null,
+                        Value::Float8(totals.max_ms),
+                        optional_float(totals.mean_ms()),
+                        Value::Null,
+                        number(totals.rows),
+                    ]
+                };
+                s.session.statements().into_iter().map(row).collect()
+            },
+        ),
+    ]
+}
+
+/// Returns the activity views in the schema `atoll`.
+pub(super) fn atoll_views() -> Vec<Declaration> {
+    const STATEMENTS: &str = "user_name:text query:text calls:int8 failed:int8 rows:int8 total_ms:float8 \
+    mean_ms:float8 max_ms:float8 last_call:timestamptz p95_ms:float8 fragments:int8 sites:int8 advice:text";
+    vec![
+        table("cache", "answers:int8 bytes:int8 hits:int8 misses:int8", |s| vec![s.session.cache()]),
+        table("cached_answers", "user_name:text query:text bytes:int8 made_at:timestamptz", |s| {
+            s.session.cached_results()
+        }),
+        table("statements", STATEMENTS, |s| {
+            s.session.statements().into_iter().map(|entry| statement_row(s, entry)).collect()
+        }),
+        table(
+            "history",
+            "began:timestamptz seconds:float8 statements:int8 failed:int8 rows:int8 mean_ms:float8 p95_ms:float8 \
+             lag_seconds:float8",
+            |s| s.session.history(),
+        ),
+        async_table("waits", "node:int8 transaction_id:int8 blocked_by_node:int8 blocked_by:int8", |context| {
+            let transaction_columns =
+                |(node, id): NodeTransactionId| [node.map_or(Value::Null, |node| number(node.0.into())), number(id)];
+            let row = move |(waiter, holder)| [transaction_columns(waiter), transaction_columns(holder)].concat();
+            async move { context.cluster.views().waits().await.into_iter().map(row).collect() }.boxed()
+        }),
+    ]
+}
+
+fn statement_row(
+    s: &Context<'_>,
+    StatementTotals { user, normalized_text, totals, filter_columns }: StatementTotals,
+) -> Row {
+    let advice = filter_columns
+        .iter()
+        .find_map(|search| search.suggest_index(totals.rows / totals.calls, s.catalog, &**s.cluster));
+    vec![
+        t(user),
+        t(normalized_text),
+        number(totals.calls),
+        number(totals.failed),
+        number(totals.rows),
+        Value::Float8(totals.total_ms),
+        optional_float(totals.mean_ms()),
+        Value::Float8(totals.max_ms),
+        Value::TimestampTz(totals.last),
+        optional_float(totals.p95_ms()),
+        number(totals.fragments),
+        number(totals.sites),
+        optional_text(advice),
+    ]
+}

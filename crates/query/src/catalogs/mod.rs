@@ -1,0 +1,144 @@
+//! The system tables of the schemas `pg_catalog`, `information_schema` and `atoll`.
+//!
+//! Invariant: rows are generated from the catalog and the cluster's statistics only when a query reads them, so tables
+//! that a query does not read cost nothing.
+
+mod activity;
+mod atoll;
+mod attributes;
+mod bounds;
+mod builtins;
+mod constraints;
+mod fragments;
+mod groups;
+mod information_schema;
+mod leaderless;
+mod lookup;
+mod maps;
+mod moves;
+mod nodes;
+mod relations;
+mod roles;
+mod show_create;
+mod table;
+mod topics;
+mod transactions;
+mod types;
+mod unsupported;
+mod views;
+
+pub use lookup::SystemRows;
+pub use table::{Context, Relations, SystemTable};
+
+use atoll_sql::algebra;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+pub(crate) const PG_CATALOG: &str = "pg_catalog";
+pub(crate) const INFORMATION_SCHEMA: &str = "information_schema";
+pub(crate) const ATOLL: &str = "atoll";
+
+/// The tables of `pg_catalog` that have the same OID as in PostgreSQL.
+const WELL_KNOWN_OIDS: [(&str, u32); 20] = [
+    ("pg_class", 1259),
+    ("pg_type", 1247),
+    ("pg_attribute", 1249),
+    ("pg_proc", 1255),
+    ("pg_namespace", 2615),
+    ("pg_constraint", 2606),
+    ("pg_index", 2610),
+    ("pg_database", 1262),
+    ("pg_attrdef", 2604),
+    ("pg_description", 2609),
+    ("pg_am", 2601),
+    ("pg_authid", 1260),
+    ("pg_roles", 12_050),
+    ("pg_tablespace", 1213),
+    ("pg_collation", 3456),
+    ("pg_trigger", 2620),
+    ("pg_rewrite", 2618),
+    ("pg_extension", 3079),
+    ("pg_language", 2612),
+    ("pg_cast", 2605),
+];
+
+/// The other system tables are numbered from here. The IDs of user objects start at 16,384.
+const FIRST_ASSIGNED_OID: u32 = 14_000;
+
+/// All system tables by OID.
+static TABLES: LazyLock<BTreeMap<u32, SystemTable>> = LazyLock::new(|| {
+    let groups = [
+        (PG_CATALOG, relations::tables()),
+        (PG_CATALOG, attributes::tables()),
+        (PG_CATALOG, constraints::tables()),
+        (PG_CATALOG, types::tables()),
+        (PG_CATALOG, builtins::tables()),
+        (PG_CATALOG, roles::tables()),
+        (PG_CATALOG, views::tables()),
+        (PG_CATALOG, activity::tables()),
+        (PG_CATALOG, unsupported::tables()),
+        (INFORMATION_SCHEMA, information_schema::tables()),
+        (INFORMATION_SCHEMA, roles::information_schema_tables()),
+        (ATOLL, atoll::tables()),
+        (ATOLL, topics::tables()),
+        (ATOLL, activity::atoll_views()),
+    ];
+    let declarations = groups.iter().flat_map(|(schema, group)| group.iter().map(move |table| (*schema, *table)));
+    let tables = declarations.zip(FIRST_ASSIGNED_OID..).map(|((schema, declaration), assigned)| {
+        let oid = well_known_oid(schema, declaration.name).unwrap_or(assigned);
+        (oid, SystemTable::new(oid, schema, declaration))
+    });
+    tables.collect()
+});
+
+fn well_known_oid(schema: &str, name: &str) -> Option<u32> {
+    WELL_KNOWN_OIDS.iter().find(|(known, _)| schema == PG_CATALOG && *known == name).map(|(_, oid)| *oid)
+}
+
+/// Looks up a system table by OID.
+pub(crate) fn by_oid(oid: u32) -> Option<&'static SystemTable> {
+    TABLES.get(&oid)
+}
+
+/// Looks up a system table by name.
+pub(crate) fn by_name(schema: &str, name: &str) -> Option<&'static SystemTable> {
+    // Every unqualified name is looked up in `pg_catalog` first.
+    if schema == PG_CATALOG && !name.starts_with("pg_") {
+        return None;
+    }
+    TABLES.values().find(|table| table.definition().name == name && table.definition().schema == schema)
+}
+
+/// Returns the OID of a system table. `pg_authid` has one too, although it cannot be read.
+pub(crate) fn oid_of(schema: &str, name: &str) -> Option<u32> {
+    well_known_oid(schema, name).or_else(|| Some(by_name(schema, name)?.definition().oid))
+}
+
+/// Returns the schema and the name that [`oid_of`] maps to this OID.
+pub(crate) fn name_of(oid: u32) -> Option<(&'static str, &'static str)> {
+    match by_oid(oid).map(SystemTable::definition) {
+        Some(table) => Some((table.schema.as_str(), table.name.as_str())),
+        None => WELL_KNOWN_OIDS.iter().find(|(_, known)| *known == oid).map(|(name, _)| (PG_CATALOG, *name)),
+    }
+}
+
+/// Returns the views of the schema `atoll`.
+fn atoll_views() -> impl Iterator<Item = &'static algebra::Table> {
+    TABLES.values().map(|table| &**table.definition()).filter(|table| table.schema == ATOLL)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_table_is_found_by_name_and_has_supported_types() {
+        for table in TABLES.values().map(SystemTable::definition) {
+            let found = by_name(&table.schema, &table.name).map(|found| found.definition().oid);
+            assert_eq!(found, Some(table.oid), "{}", table.name);
+            for column in &table.columns {
+                assert!(column.ty.is_supported(), "{}.{}", table.name, column.name);
+            }
+        }
+    }
+}

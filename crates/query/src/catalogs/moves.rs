@@ -1,0 +1,32 @@
+//! `atoll.moves`: the progress of replica backfills, both for fragment moves and for replicas that are catching up
+//! after an outage.
+
+use super::table::{Context, Declaration, async_table, optional_text, t, time};
+use crate::rows::number;
+use atoll_ports::cluster::MoveInfo;
+use futures::FutureExt as _;
+
+pub(super) fn table() -> Declaration {
+    async_table(
+        "moves",
+        "table_name:text fragment:text source:text target:text state:text rows_done:int8 rows_estimated:int8 \
+         rows_written:int8 started_at:timestamptz last_error:text",
+        |Context { cluster, .. }| {
+            let row = |x: MoveInfo| {
+                vec![
+                    t(x.table),
+                    t(x.fragment),
+                    optional_text(x.source),
+                    t(x.target),
+                    t(x.state),
+                    number(x.rows),
+                    number(x.rows_estimated),
+                    number(x.rows_written),
+                    time(x.started_at),
+                    optional_text(x.last_error),
+                ]
+            };
+            async move { cluster.views().moves().await.into_iter().map(row).collect() }.boxed()
+        },
+    )
+}

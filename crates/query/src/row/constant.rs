@@ -1,0 +1,49 @@
+//! Evaluates the constants of a definition, such as the bounds of a fragment.
+//!
+//! Invariant: evaluating a constant has no effects and does not wait.
+
+use super::environment::StatementEnvironment;
+use super::rounding;
+use crate::access::{Identity, SessionAccess};
+use crate::schema::{CatalogSchema, Definitions};
+use crate::system::functions::{self, CallContext};
+use crate::{clock, datums};
+use atoll_model::{Error, Result, SqlType, Value};
+use atoll_sql::algebra::Expr;
+use atoll_sql::bind::Context;
+use atoll_sql::eval::{self, Constants};
+use atoll_sql::syntax::tree;
+use atoll_sql::types::{Settings, TimestampTz};
+use futures::FutureExt;
+
+/// Evaluates an expression as for an assignment to a column of type `ty`.
+///
+/// # Errors
+/// Those of binding and evaluating the expression, without a position. 0A000 for a function that needs the session, if
+/// there is none or the function is volatile.
+pub fn evaluate_constant(
+    expr: &tree::Expr,
+    ty: &SqlType,
+    definitions: &Definitions,
+    identity: &Identity,
+    session: Option<&dyn SessionAccess>,
+) -> Result<Value> {
+    let now = TimestampTz::from_unix_micros(session.map_or_else(clock::now, |session| session.transaction_start()));
+    let environment = StatementEnvironment::detached(Settings { now, ..Settings::with_zone(&identity.zone)? });
+    let (settings, column_type) = (&environment.settings, datums::type_of(ty)?);
+    let context = Context { schema: &CatalogSchema::new(definitions), settings, text: "" };
+    let plan = context.value(expr, &column_type).map_err(Error::without_position)?;
+    let mut value = Expr::default();
+    plan.root.walk_exprs(&mut |bound| value = bound.clone());
+    rounding::round_value(&mut value, &column_type)?;
+    if let Some(session) = session {
+        let cx = CallContext { catalog: definitions.catalog(), identity, settings, session, relations: definitions };
+        let constants = Constants {
+            parameters: &[],
+            environment: &environment,
+            session: &|function, arguments| functions::call(&cx, function, arguments).now_or_never()?.ok(),
+        };
+        constants.fold(&mut value);
+    }
+    datums::to_stored(&eval::evaluate_constant(&value, &[], &environment)?, ty)
+}

@@ -1,0 +1,40 @@
+//! The values of identity columns, which a statement allocates in blocks.
+//!
+//! Invariant: a block has only as many values as the statement has reserved, or one if it has reserved none.
+
+use super::RunContext;
+use atoll_model::{Catalog, RelationId, Result};
+use std::collections::BTreeMap;
+
+/// The current block of each sequence.
+#[derive(Default)]
+pub(super) struct Identities(BTreeMap<u32, Block>);
+
+#[derive(Default)]
+struct Block {
+    next: i64,
+    increment: i64,
+    remaining: u32,
+    /// The size of the next block.
+    reserved: u32,
+}
+
+impl Identities {
+    pub(super) fn reserve(&mut self, sequence: u32, count: u32) {
+        self.0.entry(sequence).or_default().reserved += count;
+    }
+
+    pub(super) async fn next(&mut self, sequence: u32, catalog: &Catalog, cx: &RunContext) -> Result<i64> {
+        let (id, block) = (RelationId(sequence), self.0.entry(sequence).or_default());
+        if block.remaining == 0 {
+            let remaining = block.reserved.max(1);
+            let next = cx.cluster.sequences().next_values(id, remaining).await?;
+            let increment = catalog.sequences.get(&id).map_or(1, |sequence| sequence.increment);
+            *block = Block { next, increment, remaining, reserved: 0 };
+        }
+        let value = block.next;
+        (block.next, block.remaining) = (value.saturating_add(block.increment), block.remaining - 1);
+        cx.session.record_sequence_value(id, value);
+        Ok(value)
+    }
+}

@@ -1,0 +1,65 @@
+//! A scan that is restricted to one primary key, as on the inner side of most joins. It needs no access path.
+//!
+//! Invariant: a lookup returns the same row as a [`TableScan`](super::scan::TableScan) would.
+
+use super::stored_table::StoredTable;
+use crate::datums;
+use atoll_macros::dyn_async;
+use atoll_model::{Result, Value};
+use atoll_ports::cluster::{FragmentRef, Transaction};
+use atoll_sql::eval::{Restriction, ScanRequest, StoredRow, TableRows};
+use std::sync::Arc;
+
+pub(super) struct KeyLookup {
+    txn: Arc<dyn Transaction>,
+    table: Arc<StoredTable>,
+    fragment: FragmentRef,
+    /// `None` once the row has been read.
+    key: Option<Vec<Value>>,
+    columns: Vec<usize>,
+}
+
+impl KeyLookup {
+    /// Starts a lookup, if the request determines a key and its fragment.
+    pub(super) fn start(
+        txn: &Arc<dyn Transaction>,
+        table: &Arc<StoredTable>,
+        request: &ScanRequest<'_>,
+    ) -> Option<Self> {
+        // A lock reports a concurrent change only for a row that was scanned.
+        if request.identifies_rows || !table.is_placed_by_key() {
+            return None;
+        }
+        let value_at = |position: &usize| {
+            let ty = Some(&table.table.columns[*position].ty).filter(|ty| datums::is_searchable(ty))?;
+            request.restrictions.iter().find_map(|(index, restriction)| match restriction {
+                Restriction::OneOf(values) if table.visible[*index] == *position && values.len() == 1 => {
+                    datums::equal_stored(&values[0], ty)
+                }
+                _ => None,
+            })
+        };
+        let key: Vec<Value> = table.key.iter().map(value_at).collect::<Option<_>>()?;
+        let fragment = table.fragment(table.fragments_of(&key).next()?);
+        txn.site_for_read(&fragment);
+        let columns = request.columns.to_vec();
+        Some(KeyLookup { txn: txn.clone(), table: table.clone(), fragment, key: Some(key), columns })
+    }
+}
+
+#[dyn_async]
+impl TableRows for KeyLookup {
+    fn is_ordered(&self) -> bool {
+        true
+    }
+
+    fn is_finished(&self) -> bool {
+        self.key.is_none()
+    }
+
+    async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
+        let Some(key) = self.key.take() else { return Ok(Vec::new()) };
+        let Some(row) = self.txn.get(&self.fragment, &key).await? else { return Ok(Vec::new()) };
+        Ok(vec![StoredRow { id: None, values: self.table.project(row, self.columns.iter().copied())? }])
+    }
+}

@@ -1,0 +1,203 @@
+//! Point plans: statements that read, update or delete one row by its primary key, or insert a few plain rows. They
+//! call the transaction directly, without operators or a session.
+//!
+//! Invariant: the key alone decides whether a row matches. In READ COMMITTED, a change can therefore apply to the
+//! latest version of the row that it locks, and never has to start again.
+
+mod formula;
+mod recognize;
+
+pub(super) use recognize::is_short_insert;
+
+use super::changes;
+use super::constraints::{Constraints, ReadColumns};
+use super::environment::StatementEnvironment;
+use super::plan::RowPlan;
+use super::stored_table::StoredTable;
+use crate::{datums, metrics};
+use atoll_model::{Error, Result, Row, SqlType, Value};
+use atoll_ports::cluster::{Cluster, TableLock, Transaction};
+use atoll_ports::session::Execution;
+use atoll_ports::site::{LockMode, LockWait, RowChange};
+use atoll_sql::algebra::{Expr, ExprKind};
+use atoll_sql::eval::{self, Detached, Evaluator};
+use atoll_sql::types::Datum;
+use formula::Formula;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A point plan.
+pub(super) struct Point {
+    table: Arc<StoredTable>,
+    /// The value of each key column. Empty for an insert.
+    key: Vec<Expr>,
+    operation: Operation,
+}
+
+enum Operation {
+    /// Returns the columns at these distinct positions.
+    Select(Vec<usize>),
+    /// Inserts rows that have a value for each visible column.
+    Insert(Vec<Vec<Expr>>, Constraints),
+    Update(Update),
+    Delete,
+}
+
+struct Update {
+    /// The new values by position.
+    values: Vec<(usize, Expr)>,
+    /// The same values in the form that a site can evaluate, if all have one.
+    formulas: Option<Vec<(usize, Formula)>>,
+    /// The columns of the old row that the values read.
+    read: ReadColumns,
+    constraints: Constraints,
+}
+
+/// What a point plan runs in.
+#[derive(Clone, Copy)]
+pub struct PointContext<'a> {
+    /// The transaction.
+    pub txn: &'a dyn Transaction,
+    /// The cluster.
+    pub cluster: &'a dyn Cluster,
+    /// The start of the transaction, in microseconds since the Unix epoch.
+    pub transaction_start: i64,
+}
+
+/// Runs a statement for which [`RowPlan::is_point`] is true.
+///
+/// # Errors
+/// Any error from evaluation, locking, constraint checks or writing.
+pub async fn run_point(plan: &RowPlan, cx: PointContext<'_>, parameters: &[Datum]) -> Result<Execution> {
+    let point = plan.point.as_ref().filter(|_| parameters.len() == plan.algebra.parameters.len());
+    let point = point.ok_or_else(|| Error::internal("the statement has no point plan for these parameters"))?;
+    let (run, tag) = (Run { plan, point, cx, parameters }, super::tag(plan.algebra.command));
+    // The futures of changes are boxed, so that the future of a read stays small.
+    let count = match &point.operation {
+        Operation::Select(positions) => {
+            let rows = run.select(positions).await?;
+            return Ok(Execution::Rows { columns: plan.columns.clone(), rows, tag });
+        }
+        Operation::Insert(rows, constraints) => Box::pin(run.insert(rows, constraints)).await?,
+        Operation::Update(update) => u64::from(Box::pin(run.update(update)).await?),
+        Operation::Delete => u64::from(Box::pin(run.delete()).await?),
+    };
+    Ok(Execution::Done { tag, rows: Some(count) })
+}
+
+/// One execution of a point plan.
+struct Run<'a> {
+    plan: &'a RowPlan,
+    point: &'a Point,
+    cx: PointContext<'a>,
+    parameters: &'a [Datum],
+}
+
+impl Run<'_> {
+    async fn select(&self, positions: &[usize]) -> Result<Vec<Row>> {
+        let (key, fragments) = self.locate()?;
+        for position in fragments.clone() {
+            let fragment = self.point.table.fragment(position);
+            let found = match fragments.len() {
+                1 => self.cx.txn.get_single_row(&fragment, &key, positions).await?,
+                _ => self.cx.txn.get(&fragment, &key).await?,
+            };
+            if let Some(mut row) = found {
+                return Ok(vec![positions.iter().map(|at| std::mem::replace(&mut row[*at], Value::Null)).collect()]);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    async fn insert(&self, values: &[Vec<Expr>], constraints: &Constraints) -> Result<u64> {
+        let (stored, table) = (&*self.point.table, &self.point.table.table);
+        self.cx.txn.lock_table(table, TableLock::Write).await?;
+        let (environment, mut backend) = (self.environment(), Detached);
+        let mut evaluator = Evaluator::new(&self.plan.algebra, self.parameters, &mut backend, &environment);
+        let mut rows = Vec::with_capacity(values.len());
+        for values in values {
+            let mut row = vec![Value::Null; table.columns.len()];
+            for (value, position) in values.iter().zip(&stored.visible) {
+                row[*position] = datums::to_stored(&evaluator.evaluate(value).await?, &table.columns[*position].ty)?;
+            }
+            changes::normalize(table, &mut row);
+            rows.push(row);
+        }
+        constraints.check(&mut evaluator, stored, &rows).await?;
+        changes::assign_hidden_keys(table, &mut rows, self.cx.cluster);
+        let changes = rows.into_iter().map(RowChange::Insert).collect();
+        self.cx.txn.write(table, changes).await.map(|()| values.len() as u64)
+    }
+
+    async fn update(&self, update: &Update) -> Result<bool> {
+        let (stored, table) = (&*self.point.table, &self.point.table.table);
+        let (key, fragments) = self.locate()?;
+        if let Some(formulas) = update.formulas.as_ref().filter(|_| fragments.len() == 1) {
+            let mut set = Vec::with_capacity(formulas.len());
+            for (position, formula) in formulas {
+                let ty = &table.columns[*position].ty;
+                set.push((*position, formula.bind(ty, &|value| Ok(self.value(value, ty)?.unwrap_or(Value::Null)))?));
+            }
+            if let Some(is_found) = self.cx.txn.update_row(&stored.fragment(fragments.start), &key, &set).await? {
+                return Ok(is_found);
+            }
+        }
+        let Some(old) = self.lock(key, fragments, LockMode::NoKeyExclusive).await? else { return Ok(false) };
+        let (environment, mut backend, mut new) = (self.environment(), Detached, old.clone());
+        let mut evaluator = Evaluator::new(&self.plan.algebra, self.parameters, &mut backend, &environment);
+        update.read.load(&mut evaluator, stored, &old)?;
+        for (position, value) in &update.values {
+            new[*position] = datums::to_stored(&evaluator.evaluate(value).await?, &table.columns[*position].ty)?;
+        }
+        changes::normalize(table, &mut new);
+        update.constraints.check(&mut evaluator, stored, std::slice::from_ref(&new)).await?;
+        self.cx.txn.write(table, vec![RowChange::Update { old, new }]).await.map(|()| true)
+    }
+
+    async fn delete(&self) -> Result<bool> {
+        let (key, fragments) = self.locate()?;
+        let Some(old) = self.lock(key, fragments, LockMode::Exclusive).await? else { return Ok(false) };
+        self.cx.txn.write(&self.point.table.table, vec![RowChange::Delete(old)]).await.map(|()| true)
+    }
+
+    /// Locks the table and the row with a key, and returns the latest version of that row.
+    async fn lock(&self, key: Vec<Value>, fragments: Range<usize>, mode: LockMode) -> Result<Option<Row>> {
+        let (stored, txn, keys) = (&self.point.table, self.cx.txn, [key]);
+        if txn.options().read_only {
+            // This raises the error even if no row matches.
+            txn.write(&stored.table, Vec::new()).await?;
+        }
+        txn.lock_table(&stored.table, TableLock::Write).await?;
+        for position in fragments {
+            let mut locked = txn.lock(&stored.fragment(position), &keys, mode, LockWait::Wait).await?;
+            if let Some(row) = locked.pop().and_then(|locked| locked.row) {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the key and the fragments that can have it. There are none for a key that no row can have.
+    fn locate(&self) -> Result<(Vec<Value>, Range<usize>)> {
+        let (stored, mut key) = (&self.point.table, Vec::with_capacity(self.point.key.len()));
+        for (value, position) in self.point.key.iter().zip(&stored.key) {
+            key.extend(self.value(value, &stored.table.columns[*position].ty)?);
+        }
+        let fragments = if key.len() == stored.key.len() { stored.fragments_of(&key) } else { 0..0 };
+        metrics::record_statement(fragments.len());
+        Ok((key, fragments))
+    }
+
+    /// Evaluates an expression that reads no column. Returns `None` if no value of type `ty` equals the result.
+    fn value(&self, expr: &Expr, ty: &SqlType) -> Result<Option<Value>> {
+        Ok(match &expr.kind {
+            ExprKind::Constant(value) => datums::equal_stored(value, ty),
+            ExprKind::Parameter(index) => datums::equal_stored(&self.parameters[*index], ty),
+            _ => datums::equal_stored(&eval::evaluate_constant(expr, self.parameters, &self.environment())?, ty),
+        })
+    }
+
+    fn environment(&self) -> StatementEnvironment {
+        StatementEnvironment::detached(self.plan.settings_at(self.cx.transaction_start))
+    }
+}

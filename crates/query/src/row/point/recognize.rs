@@ -1,0 +1,155 @@
+//! Derives a point plan from the algebra of a statement.
+//!
+//! Invariant: a point plan has only expressions that finish quickly, because it cannot be interrupted while it
+//! computes, and shares its thread with other connections.
+
+use super::formula::Formula;
+use super::{Operation, Point, Update};
+use crate::datums;
+use crate::row::constraints::{Constraints, ReadColumns};
+use crate::row::sources::Sources;
+use crate::row::stored_table::StoredTable;
+use crate::schema::Source;
+use atoll_model::SqlType;
+use atoll_sql::algebra::{
+    self, Action, Assignments, BoundKind, ColumnId, Expr, ExprKind, FunctionCall, Modify, Relation, Scan,
+};
+use atoll_sql::catalog::{self, CastMethod, Volatility};
+use std::sync::Arc;
+
+/// Maximum number of rows in an INSERT.
+const MAX_ROWS: usize = 4;
+/// The operators whose cost is small compared with that of reading their operands, apart from comparisons.
+const CHEAP_OPERATORS: [&str; 7] = ["+", "-", "*", "/", "%", "||", "<>"];
+
+impl Point {
+    /// Returns the point plan of a statement, if it has one.
+    pub(in crate::row) fn of(root: &Relation, sources: &Sources) -> Option<Point> {
+        let Relation::Project(input, output) = root else { return None };
+        let point = match &**input {
+            Relation::Modify(input, modify) if output.is_empty() => change(input, modify, sources),
+            _ => select(input, output, sources),
+        };
+        point.filter(|_| all_exprs(root, |expr| !expr.may_wait() && is_cheap(expr)))
+    }
+}
+
+/// Returns true for an INSERT that would have a point plan if it needed no identity values.
+pub(in crate::row) fn is_short_insert(root: &Relation) -> bool {
+    let Relation::Project(input, _) = root else { return false };
+    matches!(&**input, Relation::Modify(input, modify) if inserted_rows(input, modify).is_some())
+        && all_exprs(root, is_cheap)
+}
+
+fn select(mut input: &Relation, output: &[ColumnId], sources: &Sources) -> Option<Point> {
+    let mut output = output.to_vec();
+    while let Relation::Map(below, columns) = input {
+        for (column, expr) in columns.iter().rev() {
+            let source = expr.as_column()?;
+            output.iter_mut().filter(|own| *own == column).for_each(|own| *own = source);
+        }
+        input = below;
+    }
+    let (scan, table, key) = keyed_scan(input, sources)?;
+    let mut positions = Vec::new();
+    for column in output {
+        let position = table.visible[scan.columns.iter().position(|own| *own == column)?];
+        if positions.contains(&position) {
+            return None;
+        }
+        positions.push(position);
+    }
+    Some(Point { table, key, operation: Operation::Select(positions) })
+}
+
+fn change(input: &Relation, modify: &Modify, sources: &Sources) -> Option<Point> {
+    if !modify.generated.is_empty() {
+        return None;
+    }
+    if let Some(rows) = inserted_rows(input, modify) {
+        let operation = Operation::Insert(rows.to_vec(), Constraints::of(modify));
+        return Some(Point { table: sources.stored(&modify.table).ok()?.clone(), key: Vec::new(), operation });
+    }
+    let (scan, table, key) = keyed_scan(input, sources)?;
+    let operation = match modify.actions.as_slice() {
+        [(None, Action::Update(assignments))] => Operation::Update(update(assignments, modify, scan, &table)?),
+        [(None, Action::Delete)] => Operation::Delete,
+        _ => return None,
+    };
+    // A search through several fragments can miss a row that moves at the same time, so it serves only counters.
+    let is_counter = matches!(&operation, Operation::Update(update) if update.formulas.is_some());
+    (table.is_placed_by_key() || is_counter).then_some(Point { table, key, operation })
+}
+
+fn update(assignments: &Assignments, modify: &Modify, scan: &Scan, table: &StoredTable) -> Option<Update> {
+    let values: Vec<(usize, Expr)> =
+        assignments.values.iter().map(|(index, value)| (table.visible[*index], value.clone())).collect();
+    if !assignments.shared.is_empty() || values.iter().any(|(position, _)| table.key.contains(position)) {
+        return None;
+    }
+    Some(Update {
+        formulas: values.iter().map(|(at, value)| Some((*at, Formula::of(value, &scan.columns, table)?))).collect(),
+        read: ReadColumns::new(&scan.columns, values.iter().map(|(_, value)| value)),
+        constraints: Constraints::of(modify),
+        values,
+    })
+}
+
+/// Returns the rows of a short `INSERT … VALUES` without ON CONFLICT.
+fn inserted_rows<'a>(input: &'a Relation, modify: &'a Modify) -> Option<&'a [Vec<Expr>]> {
+    let [(None, Action::Insert(row, None))] = modify.actions.as_slice() else { return None };
+    match input {
+        Relation::Unit => Some(std::slice::from_ref(row)),
+        Relation::Values { columns, rows } if rows.len() <= MAX_ROWS => {
+            row.iter().map(Expr::as_column).eq(columns.iter().copied().map(Some)).then_some(rows.as_slice())
+        }
+        _ => None,
+    }
+}
+
+/// Returns the scan, the table and the key of a relation whose only conditions give each key column one value.
+fn keyed_scan<'a>(relation: &'a Relation, sources: &Sources) -> Option<(&'a Scan, Arc<StoredTable>, Vec<Expr>)> {
+    let (scan, conditions) = algebra::filtered_scan(relation).filter(|(scan, _)| scan.sample.is_none())?;
+    let Ok(Source::Table(_)) = sources.source(&scan.table) else { return None };
+    let table = sources.stored(&scan.table).ok()?;
+    if conditions.iter().map(|condition| condition.conjuncts().len()).sum::<usize>() != table.key.len() {
+        return None;
+    }
+    // Equal `jsonb` values, such as 1 and 1.0, can have different keys.
+    if table.key.iter().any(|position| *datums::element_type(&table.table.columns[*position].ty) == SqlType::Jsonb) {
+        return None;
+    }
+    let bounds = algebra::bounds(scan, &conditions, &mut Expr::is_constant);
+    let value_at = |position: &usize| match &bounds.iter().find(|bound| table.visible[bound.column] == *position)?.kind
+    {
+        BoundKind::OneOf(values) if values.len() == 1 => Some(values[0].clone()),
+        _ => None,
+    };
+    let key = table.key.iter().map(value_at).collect::<Option<_>>()?;
+    Some((scan, table.clone(), key))
+}
+
+fn all_exprs(root: &Relation, test: impl Fn(&Expr) -> bool) -> bool {
+    let mut holds = true;
+    root.walk_exprs(&mut |expr| holds = holds && test(expr));
+    holds
+}
+
+fn is_cheap(expr: &Expr) -> bool {
+    !expr.any(&mut |part| match &part.kind {
+        ExprKind::Call(call) | ExprKind::Any(call) | ExprKind::All(call) => !is_cheap_call(call),
+        kind => matches!(kind, ExprKind::Subquery(_) | ExprKind::Assign(..)),
+    })
+}
+
+fn is_cheap_call(call: &FunctionCall) -> bool {
+    let function = call.function;
+    let is_cast =
+        |from| catalog::cast(from, function.result).is_some_and(|cast| cast.method == CastMethod::Function(function));
+    let is_operator = |name: &&str| catalog::operators_named(name).iter().any(|operator| operator.function == function);
+    call.code.is_some()
+        && function.volatility != Volatility::Volatile
+        && (call.comparison().is_some()
+            || function.arguments.first().copied().is_none_or(is_cast)
+            || CHEAP_OPERATORS.iter().any(is_operator))
+}

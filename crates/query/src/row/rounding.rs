@@ -1,0 +1,140 @@
+//! Rounds floats and text that are assigned to a `numeric` column without a declared scale.
+//!
+//! Such a column stores [`UNCONSTRAINED_SCALE`] fractional digits, and rejects an exact number that has more.
+//!
+//! Invariant: a value is rounded only if it may be computed from a float, from text or from a quoted number.
+
+use atoll_model::{Error, Result, UNCONSTRAINED_SCALE};
+use atoll_sql::algebra::{Action, Assignments, ColumnId, Conversion, Expr, ExprKind, FunctionCall, Modify, Relation};
+use atoll_sql::catalog::{self, TypeId};
+use atoll_sql::types::{Datum, NO_MODIFIER, Numeric, Type};
+use std::collections::HashSet;
+
+/// Rounds the inexact values that a statement assigns. `text` is the text that it was parsed from.
+pub(super) fn round_assignments(root: &mut Relation, text: &str) -> Result<()> {
+    let has_unconstrained_column = |operator: &Relation| match operator {
+        Relation::Modify(_, modify) => modify.table.columns.iter().any(|column| is_unconstrained(&column.ty)),
+        _ => false,
+    };
+    if !root.operators().into_iter().any(has_unconstrained_column) {
+        return Ok(());
+    }
+    let inexact = inexact_columns(root, text);
+    let mut pending = vec![root];
+    while let Some(relation) = pending.pop() {
+        match relation {
+            Relation::Modify(_, modify) => round_change(modify, text, &inexact)?,
+            other => other.for_each_input_mut(&mut |input| pending.push(input)),
+        }
+    }
+    Ok(())
+}
+
+/// Rounds a value for a column of type `ty`, if it is inexact.
+pub(super) fn round_value(value: &mut Expr, ty: &Type) -> Result<()> {
+    if is_unconstrained(ty) && is_inexact(value, "") { round(value) } else { Ok(()) }
+}
+
+/// Returns the columns that may hold an inexact value. Only simple operators are traced column by column.
+fn inexact_columns(root: &Relation, text: &str) -> HashSet<ColumnId> {
+    let (operators, mut inexact) = (root.operators(), HashSet::new());
+    let mut has_inexact_value = false;
+    for operator in operators.iter().filter(|operator| !matches!(operator, Relation::Filter(..) | Relation::Modify(..)))
+    {
+        operator.for_each_expr(&mut |expr| has_inexact_value |= is_inexact(expr, text));
+    }
+    // In reverse, each operator follows its inputs.
+    for operator in operators.into_iter().rev().filter(|_| has_inexact_value) {
+        let mut define = |column: &ColumnId, value: &Expr| {
+            if is_inexact(value, text) || value.reads(|read| inexact.contains(&read)) {
+                inexact.insert(*column);
+            }
+        };
+        match operator {
+            Relation::Map(_, columns) => columns.iter().for_each(|(column, value)| define(column, value)),
+            Relation::Values { columns, rows } => {
+                rows.iter().flat_map(|row| columns.iter().zip(row)).for_each(|(column, value)| define(column, value));
+            }
+            Relation::Aggregate(..)
+            | Relation::Window(..)
+            | Relation::Functions { .. }
+            | Relation::SetOperation(_)
+            | Relation::CommonTableScan { .. } => inexact.extend(operator.columns()),
+            _ => {}
+        }
+    }
+    inexact
+}
+
+fn round_change(modify: &mut Modify, text: &str, inexact: &HashSet<ColumnId>) -> Result<()> {
+    fn assigned(assignments: &mut Assignments) -> impl Iterator<Item = (usize, &mut Expr)> {
+        assignments.values.iter_mut().map(|(index, value)| (*index, value))
+    }
+    let mut values = Vec::new();
+    for (_, action) in &mut modify.actions {
+        match action {
+            Action::Insert(row, on_conflict) => {
+                values.extend(row.iter_mut().enumerate());
+                if let Some(update) = on_conflict.as_mut().and_then(|clause| clause.update.as_mut()) {
+                    values.extend(assigned(&mut update.assignments));
+                }
+            }
+            Action::Update(assignments) => values.extend(assigned(assignments)),
+            Action::Delete | Action::Nothing => {}
+        }
+    }
+    for (index, value) in values {
+        let may_be_inexact = is_inexact(value, text) || value.reads(|column| inexact.contains(&column));
+        if may_be_inexact && is_unconstrained(&modify.table.columns[index].ty) {
+            round(value)?;
+        }
+    }
+    Ok(())
+}
+
+fn is_numeric(ty: &Type) -> bool {
+    ty.id.element().unwrap_or(ty.id) == TypeId::NUMERIC
+}
+
+fn is_unconstrained(ty: &Type) -> bool {
+    is_numeric(ty) && ty.modifier == NO_MODIFIER
+}
+
+fn is_inexact(value: &Expr, text: &str) -> bool {
+    let is_long = |value: &Datum| matches!(value, Datum::Numeric(value) if value.scale() > UNCONSTRAINED_SCALE as u16);
+    value.any(&mut |expr| match &expr.kind {
+        ExprKind::Constant(Datum::Array(array)) => array.elements().iter().any(is_long),
+        ExprKind::Constant(value @ Datum::Numeric(number)) => {
+            is_long(value) && !text.get(expr.position.0 as usize..).is_some_and(|rest| starts_with_number(rest, number))
+        }
+        ExprKind::Convert(Conversion::ViaText, _) => is_numeric(&expr.ty),
+        ExprKind::Call(call) => {
+            is_numeric(&expr.ty) && matches!(*call.argument_types, [TypeId::FLOAT4 | TypeId::FLOAT8])
+        }
+        _ => false,
+    })
+}
+
+/// Returns true if a text starts with the unquoted literal of a number.
+fn starts_with_number(text: &str, number: &Numeric) -> bool {
+    let literal = text.split(|c: char| !c.is_ascii_digit() && !"+-.eE".contains(c)).next().unwrap_or_default();
+    Numeric::parse(literal).is_ok_and(|written| written.compare(number).is_eq())
+}
+
+/// Replaces a number or an array of numbers with the value that a column would return for it.
+fn round(value: &mut Expr) -> Result<()> {
+    let (ty, position, original) = (value.ty.id, value.position, std::mem::take(value));
+    let call = |name: &str, arguments: Vec<Expr>| {
+        let types: Vec<TypeId> = arguments.iter().map(|argument| argument.ty.id).collect();
+        let function = catalog::functions_named(name).iter().copied().find(|function| function.arguments == types);
+        let function = function.ok_or_else(|| Error::internal(format!("function {name} does not exist")));
+        function.map(|function| {
+            Expr::new(ExprKind::Call(FunctionCall::new(function, arguments)), TypeId::NUMERIC, position)
+        })
+    };
+    let scale = Expr::constant(i32::from(UNCONSTRAINED_SCALE), TypeId::INT4);
+    let rounded = call("round", vec![Expr::new(ExprKind::Operand, TypeId::NUMERIC, position), scale])?;
+    let apply = if ty == TypeId::NUMERIC { ExprKind::Let } else { ExprKind::MapArray };
+    *value = Expr::new(apply(Box::new(original), Box::new(call("trim_scale", vec![rounded])?)), ty, position);
+    Ok(())
+}

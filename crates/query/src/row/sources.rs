@@ -1,0 +1,115 @@
+//! The tables of a statement, and what it may do with each kind of table.
+//!
+//! Invariant: only tables and topics are changed, and only stored rows with a single latest version are locked.
+
+use super::stored_table::StoredTable;
+use crate::schema::{Definitions, Source};
+use atoll_model::{Error, ErrorKind, Result, SiteId, Table};
+use atoll_sql::algebra::{self, Modify};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The tables that a statement scans or changes.
+#[derive(Default)]
+pub(super) struct Sources {
+    /// The key is the address of the table in the plan, because a fragment has the object ID of its table.
+    tables: BTreeMap<usize, (Source, Option<Arc<StoredTable>>)>,
+    /// The sites of the tables that the statement scans.
+    pub(super) sites: BTreeSet<SiteId>,
+    /// The number of scans.
+    pub(super) scans: usize,
+}
+
+impl Sources {
+    pub(super) fn add_scan(&mut self, table: &algebra::Table, definitions: &Definitions) -> Result<()> {
+        definitions.check_populated(table)?;
+        self.scans += 1;
+        if let Source::Table(table) | Source::Fragment(table, _) = self.add(table, definitions)? {
+            self.sites.extend(table.fragments.iter().flat_map(|fragment| &fragment.replicas));
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_lock(&mut self, table: &algebra::Table, definitions: &Definitions) -> Result<()> {
+        match self.add(table, definitions)? {
+            Source::Table(table) | Source::Fragment(table, _) if table.leaderless().is_some() => {
+                let name = &table.name;
+                let message = format!("FOR UPDATE and FOR SHARE are not supported with leaderless table \"{name}\"");
+                Err(Error::unsupported(message)
+                    .detail("A lock on one replica does not prevent writes to another.")
+                    .hint("Use a counter, or replication = 'quorum'."))
+            }
+            Source::Broker(table) => Err(Error::unsupported(format!(
+                "cannot lock events of topic \"{}\" because they are stored on a broker",
+                table.name
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds the target of a change, and returns it.
+    pub(super) fn add_target(
+        &mut self,
+        modify: &Modify,
+        definitions: &Definitions,
+        is_internal: bool,
+    ) -> Result<Arc<Table>> {
+        let name = &modify.table.name;
+        let wrong_type = |message: String| Error::new(ErrorKind::WrongObjectType, message);
+        Err(match self.add(&modify.table, definitions)? {
+            Source::Table(table) if !is_internal && definitions.catalog().materialized(&table.name).is_some() => {
+                wrong_type(format!("cannot change materialized view \"{name}\""))
+                    .hint("Use REFRESH MATERIALIZED VIEW to update its contents.")
+            }
+            Source::Table(table) if table.leaderless().is_some() && modify.rejects_second_change => {
+                Error::unsupported(format!("MERGE is not supported on leaderless table \"{name}\""))
+                    .hint("Use INSERT with ON CONFLICT.")
+            }
+            Source::Broker(_) if modify.old_row.is_some() => wrong_type(format!(
+                "cannot update or delete events of topic \"{name}\" because it is stored at a broker"
+            )),
+            Source::Table(table) | Source::Broker(table) => return Ok(table),
+            Source::Fragment(table, _) => {
+                let table = &table.name;
+                Error::unsupported(format!("cannot write directly to fragment \"{name}\" of table \"{table}\""))
+                    .hint(format!("Write to \"{table}\" instead. Rows are routed to their fragments automatically."))
+            }
+            Source::System(_) => wrong_type(format!("cannot change system view \"{name}\"")),
+            Source::Input => wrong_type(format!("cannot change \"{name}\" because it is the input of the statement")),
+        })
+    }
+
+    fn add(&mut self, table: &algebra::Table, definitions: &Definitions) -> Result<Source> {
+        let source = definitions.source(table)?;
+        self.tables.entry(address(table)).or_insert_with(|| {
+            let stored = match &source {
+                Source::Table(table) | Source::Broker(table) => Some(StoredTable::new(table, None)),
+                Source::Fragment(table, position) => Some(StoredTable::new(table, Some(*position))),
+                Source::System(_) | Source::Input => None,
+            };
+            (source.clone(), stored.map(Arc::new))
+        });
+        Ok(source)
+    }
+
+    /// Returns true if the rows of all tables are stored on sites.
+    pub(super) fn are_all_stored(&self) -> bool {
+        self.tables.values().all(|(source, _)| matches!(source, Source::Table(_) | Source::Fragment(..)))
+    }
+
+    pub(super) fn source(&self, table: &algebra::Table) -> Result<&Source> {
+        self.tables.get(&address(table)).map(|(source, _)| source).ok_or_else(|| missing(table))
+    }
+
+    pub(super) fn stored(&self, table: &algebra::Table) -> Result<&Arc<StoredTable>> {
+        self.tables.get(&address(table)).and_then(|(_, stored)| stored.as_ref()).ok_or_else(|| missing(table))
+    }
+}
+
+fn address(table: &algebra::Table) -> usize {
+    std::ptr::from_ref(table).addr()
+}
+
+fn missing(table: &algebra::Table) -> Error {
+    Error::internal(format!("\"{}\" is not a table of the statement", table.name))
+}

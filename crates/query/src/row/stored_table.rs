@@ -1,0 +1,90 @@
+//! What a plan knows about the layout of a stored table.
+//!
+//! Invariant: an *index* counts the columns that statements can name, as the binder does. A *position* counts all
+//! columns of a stored row, including the hidden key.
+
+use crate::datums;
+use atoll_model::{Column, ColumnId, Domain, Fragmentation, Result, Row, Table, Value};
+use atoll_ports::cluster::FragmentRef;
+use atoll_sql::types::Datum;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A table, or one of its fragments.
+pub(super) struct StoredTable {
+    pub(super) table: Arc<Table>,
+    /// The position for each index.
+    pub(super) visible: Vec<usize>,
+    /// The positions of the key columns.
+    pub(super) key: Vec<usize>,
+    /// The offsets in the key of the values that place a row, if the key has them all.
+    placement: Option<Vec<usize>>,
+    /// The fragments that the statement can see.
+    fragments: Range<usize>,
+}
+
+impl StoredTable {
+    pub(super) fn new(table: &Arc<Table>, fragment: Option<usize>) -> Self {
+        let key = table.key_positions();
+        let placement = match table.fragmentation {
+            Fragmentation::Derived { direct: false, .. } => None,
+            _ => table.placement_positions().iter().map(|at| key.iter().position(|own| own == at)).collect(),
+        };
+        let fragments = fragment.map_or(0..table.fragments.len(), |position| position..position + 1);
+        StoredTable { table: table.clone(), visible: datums::visible_positions(table), key, placement, fragments }
+    }
+
+    pub(super) fn column(&self, index: usize) -> &Column {
+        &self.table.columns[self.visible[index]]
+    }
+
+    pub(super) fn fragment(&self, position: usize) -> FragmentRef {
+        FragmentRef { table: self.table.clone(), position }
+    }
+
+    /// Returns true if each key can be in only one fragment.
+    pub(super) fn is_placed_by_key(&self) -> bool {
+        self.placement.is_some() || self.fragments.len() == 1
+    }
+
+    /// Returns the fragments that can have the row with a key.
+    pub(super) fn fragments_of(&self, key: &[Value]) -> Range<usize> {
+        let position = match self.placement.as_deref() {
+            None => return self.fragments.clone(),
+            Some([only]) => self.table.place_key(&[&key[*only]]),
+            Some(offsets) => self.table.place_key(&offsets.iter().map(|at| &key[*at]).collect::<Vec<_>>()),
+        };
+        position.filter(|position| self.fragments.contains(position)).map_or(0..0, |position| position..position + 1)
+    }
+
+    /// Returns the fragments that can have rows within the domains.
+    pub(super) fn reduce(&self, domains: &[(ColumnId, Domain)]) -> Vec<usize> {
+        let mut positions = self.table.reduce(domains);
+        positions.retain(|position| self.fragments.contains(position));
+        positions
+    }
+
+    /// Converts the values of all visible columns to a stored row. Its hidden key is NULL.
+    pub(super) fn to_row(&self, values: &[Datum]) -> Result<Row> {
+        let mut row = vec![Value::Null; self.table.columns.len()];
+        for (value, position) in values.iter().zip(&self.visible) {
+            row[*position] = datums::to_stored(value, &self.table.columns[*position].ty)?;
+        }
+        Ok(row)
+    }
+
+    /// Converts all visible columns of a stored row.
+    pub(super) fn to_datums(&self, row: Row) -> Result<Vec<Datum>> {
+        self.project(row, 0..self.visible.len())
+    }
+
+    /// Converts the columns of a stored row that have these distinct indexes.
+    pub(super) fn project(&self, mut row: Row, indexes: impl ExactSizeIterator<Item = usize>) -> Result<Vec<Datum>> {
+        let mut values = Vec::with_capacity(indexes.len());
+        for index in indexes {
+            let value = std::mem::replace(&mut row[self.visible[index]], Value::Null);
+            values.push(datums::from_stored(value, &self.column(index).ty)?);
+        }
+        Ok(values)
+    }
+}

@@ -1,0 +1,105 @@
+//! Scans of the tables that no site stores: system tables, topics at a broker, and a statement's input.
+//!
+//! Invariant: a system table is generated once for each set of columns that a statement reads, however often it is
+//! scanned.
+
+use super::RunContext;
+use super::plan::RowPlan;
+use crate::catalogs::{self, SystemRows, SystemTable};
+use crate::{broker, datums};
+use atoll_macros::dyn_async;
+use atoll_model::{Error, Result, SqlType};
+use atoll_sql::eval::{RowId, ScanRequest, StoredRow, TableRows};
+use atoll_sql::types::Datum;
+use futures::future::{BoxFuture, Shared};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+type GeneratedRows = Shared<BoxFuture<'static, Result<Arc<SystemRows>>>>;
+
+/// The rows of the system tables that a statement has scanned, by object ID and columns.
+#[derive(Default)]
+pub(super) struct SystemTables(BTreeMap<(u32, Vec<usize>), GeneratedRows>);
+
+impl SystemTables {
+    pub(super) fn scan(
+        &mut self,
+        table: &'static SystemTable,
+        request: ScanRequest<'_>,
+        plan: &RowPlan,
+        cx: &RunContext,
+    ) -> Box<dyn TableRows> {
+        let (columns, restrictions) = (request.columns.to_vec(), request.restrictions);
+        let entry = self.0.entry((request.table.oid, columns.clone()));
+        let rows = entry.or_insert_with(|| generate(table, columns.clone(), plan, cx)).clone();
+        Box::new(Streamed(stream::once(async move { rows.await?.select(&columns, &restrictions) }).boxed()))
+    }
+}
+
+fn generate(table: &'static SystemTable, read: Vec<usize>, plan: &RowPlan, cx: &RunContext) -> GeneratedRows {
+    let (definitions, user) = (plan.definitions.clone(), plan.identity.current_user.clone());
+    let (cluster, session) = (cx.cluster.clone(), cx.session.clone());
+    let rows = async move {
+        let context = catalogs::Context {
+            catalog: definitions.catalog(),
+            cluster: &cluster,
+            session: &*session,
+            relations: &*definitions,
+            user: &user,
+            read: &read,
+        };
+        table.rows(&context).await.map(|rows| Arc::new(SystemRows::new(rows)))
+    };
+    rows.boxed().shared()
+}
+
+pub(super) fn scan_broker(request: &ScanRequest<'_>, plan: &RowPlan, cx: &RunContext) -> Result<Box<dyn TableRows>> {
+    let (table, columns) = (plan.table(request.table)?.clone(), request.columns.to_vec());
+    let (events, mut identify) = (broker::scan(&cx.external, &plan.catalog, &table.table), numbering(request));
+    let rows = events.map(move |rows| -> Result<Vec<StoredRow>> {
+        rows?.into_iter().map(|row| table.project(row, columns.iter().copied()).map(&mut identify)).collect()
+    });
+    Ok(Box::new(Streamed(rows.boxed())))
+}
+
+pub(super) fn scan_input(request: &ScanRequest<'_>, cx: &RunContext) -> Result<Box<dyn TableRows>> {
+    let input = cx.input.as_ref().ok_or_else(|| Error::internal("the statement has no input rows"))?;
+    let types = request.columns.iter().map(|index| datums::stored_type(&request.table.columns[*index].ty));
+    let types: Vec<SqlType> =
+        types.collect::<Option<_>>().ok_or_else(|| Error::internal("an input column has no stored type"))?;
+    let mut identify = numbering(request);
+    let rows = input.iter().map(|row| {
+        let values = request.columns.iter().zip(&types).map(|(index, ty)| datums::from_stored(row[*index].clone(), ty));
+        values.collect::<Result<_>>().map(&mut identify)
+    });
+    Ok(Box::new(Streamed(stream::iter([rows.collect::<Result<Vec<_>>>()]).boxed())))
+}
+
+/// Returns a function that gives each row its number as its ID, if the request needs one.
+fn numbering(request: &ScanRequest<'_>) -> impl FnMut(Vec<Datum>) -> StoredRow + Send + use<> {
+    let (identifies_rows, mut number) = (request.identifies_rows, 0_u64);
+    move |values| {
+        number += 1;
+        StoredRow { id: identifies_rows.then(|| RowId::from(number.to_be_bytes())), values }
+    }
+}
+
+struct Streamed(BoxStream<'static, Result<Vec<StoredRow>>>);
+
+#[dyn_async]
+impl TableRows for Streamed {
+    fn is_ordered(&self) -> bool {
+        false
+    }
+
+    async fn next_rows(&mut self) -> Result<Vec<StoredRow>> {
+        while let Some(rows) = self.0.try_next().await? {
+            if !rows.is_empty() {
+                return Ok(rows);
+            }
+        }
+        Ok(Vec::new())
+    }
+}

@@ -1,0 +1,91 @@
+//! `acldefault` and `aclexplode`, which build and take apart access control lists.
+//!
+//! Invariant: an `aclitem` is its text, `grantee=privileges/grantor`, and an empty grantee stands for PUBLIC.
+
+use super::{Call, CallContext, Code};
+use crate::system::{acl, definitions};
+use atoll_model::text::invalid_text;
+use atoll_model::{Error, ErrorKind, Result, check_value_size};
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::{Array, Datum};
+
+/// All of PostgreSQL's privileges, in its order.
+#[rustfmt::skip]
+const PRIVILEGES: [(char, &str); 14] = [
+    ('a', "INSERT"), ('r', "SELECT"), ('w', "UPDATE"), ('d', "DELETE"), ('D', "TRUNCATE"), ('x', "REFERENCES"),
+    ('t', "TRIGGER"), ('X', "EXECUTE"), ('U', "USAGE"), ('C', "CREATE"), ('T', "TEMPORARY"), ('c', "CONNECT"),
+    ('s', "SET"), ('A', "ALTER SYSTEM"),
+];
+
+pub(super) fn lookup(name: &str) -> Option<Code> {
+    let code: Code = match name {
+        "acldefault" => default_list,
+        "aclexplode" => explode,
+        _ => return None,
+    };
+    Some(code)
+}
+
+/// Returns the privileges that a kind of object has before any GRANT or REVOKE.
+fn default_list(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let (of_public, of_owner) = match char::from(call.argument::<u8>(0)?) {
+        'c' => ("", ""),
+        'r' => ("", "arwdDxt"),
+        's' => ("", "rwU"),
+        'd' => ("Tc", "CTc"),
+        'f' => ("X", "X"),
+        'l' | 'T' => ("U", "U"),
+        'L' => ("", "rw"),
+        'n' => ("", "UC"),
+        'p' => ("", "sA"),
+        't' => ("", "C"),
+        'F' | 'S' => ("", "U"),
+        other => {
+            let message = format!("unrecognized object type abbreviation: {}", other.escape_default());
+            return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+        }
+    };
+    let oid: u32 = call.argument(1)?;
+    let owner = definitions::role_by_oid(cx.catalog, oid).map_or_else(|| oid.to_string(), acl::quoted);
+    let entries = [("", of_public), (owner.as_str(), of_owner)].into_iter().filter(|(_, letters)| !letters.is_empty());
+    let items = entries.map(|(grantee, letters)| Datum::from(format!("{grantee}={letters}/{owner}")));
+    Ok(Array::from_elements(TypeId::ACLITEM, items.collect()).into())
+}
+
+/// Returns one row for each privilege of each item.
+fn explode(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let mut rows = Vec::new();
+    for item in call.argument::<&Array>(0)?.elements() {
+        let Some(text) = item.get::<Option<&str>>()? else {
+            return Err(Error::new(ErrorKind::NullValueNotAllowed, "ACL arrays must not contain null values"));
+        };
+        let (grantee, letters, grantor) = split(text).ok_or_else(|| invalid_text("aclitem", text))?;
+        let (grantee, grantor) = (role_oid(cx, grantee)?, role_oid(cx, grantor)?);
+        for (letter, name) in PRIVILEGES {
+            if let Some((_, after)) = letters.split_once(letter) {
+                rows.push(vec![Datum::Oid(grantor), Datum::Oid(grantee), name.into(), after.starts_with('*').into()]);
+            }
+        }
+        check_value_size(rows.len() * size_of::<[Datum; 4]>())?;
+    }
+    Ok(call.records(rows))
+}
+
+/// Splits an item into the grantee, the privileges and the grantor.
+fn split(item: &str) -> Option<(&str, &str, &str)> {
+    let mut is_quoted = false;
+    let (grantee, rest) = item.split_once(|c: char| {
+        is_quoted ^= c == '"';
+        c == '=' && !is_quoted
+    })?;
+    let (letters, grantor) = rest.split_once('/')?;
+    Some((grantee, letters, grantor))
+}
+
+fn role_oid(cx: &CallContext<'_>, written: &str) -> Result<u32> {
+    if written.is_empty() {
+        return Ok(0);
+    }
+    let name = written.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(written);
+    Ok(definitions::role_oid(cx.catalog, &cx.catalog.role_named(&name.replace("\"\"", "\""))?.name))
+}

@@ -1,0 +1,113 @@
+//! `has_table_privilege` and related functions, and `pg_has_role`.
+//!
+//! Invariant: the results agree with the privilege checks on actual statements. Column privileges are those of the
+//! table.
+
+use super::{Call, CallContext, Code, objects};
+use crate::system::{acl, definitions};
+use atoll_model::{Catalog, Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Securable};
+use atoll_sql::types::Datum;
+
+pub(super) fn lookup(name: &str) -> Option<Code> {
+    let code: Code = match name {
+        "has_table_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_relation(cx, Privileges::TABLE),
+        "has_sequence_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_relation(cx, Privileges::SEQUENCE),
+        "has_any_column_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_relation(cx, column_privileges()),
+        "has_column_privilege" => |cx, call| Inquiry::read(cx, call, 3)?.on_relation(cx, column_privileges()),
+        "has_schema_privilege" => |cx, call| Inquiry::read(cx, call, 2)?.on_schema(cx.catalog),
+        "pg_has_role" => |cx, call| Inquiry::read(cx, call, 2)?.on_role(cx.catalog),
+        _ => return None,
+    };
+    Some(code)
+}
+
+fn column_privileges() -> Privileges {
+    Privileges::SELECT.union(Privileges::INSERT).union(Privileges::UPDATE).union(Privileges::REFERENCES)
+}
+
+/// The question whether a role has any of several privileges on an object.
+struct Inquiry<'a> {
+    /// `None` for PUBLIC.
+    role: Option<&'a str>,
+    /// The name or OID of the object.
+    object: &'a Datum,
+    /// The privileges, separated by commas.
+    privileges: &'a str,
+}
+
+impl<'a> Inquiry<'a> {
+    /// Reads the arguments of a call. A role may precede the `required` ones, and defaults to the current user.
+    fn read(cx: &CallContext<'a>, call: &Call<'a>, required: usize) -> Result<Self> {
+        let has_role = call.arguments.len() > required;
+        let role = match call.arguments.first().filter(|_| has_role) {
+            None => Some(&*cx.identity.current_user),
+            Some(Datum::Text(name)) if name.as_str() == "public" => None,
+            Some(role) => Some(role_name(cx.catalog, role)?),
+        };
+        let first = usize::from(has_role);
+        Ok(Inquiry { role, object: call.argument(first)?, privileges: call.argument(first + required - 1)? })
+    }
+
+    /// Returns NULL for an unknown OID.
+    fn on_relation(&self, cx: &CallContext<'_>, valid: Privileges) -> Result<Datum> {
+        let oid = objects::relation(cx, self.object)?;
+        if cx.relations.system_name(oid).is_some() {
+            return self.on_system_object(cx.catalog, valid, Privileges::SELECT);
+        }
+        // A fragment has the privileges of its table.
+        let id = Some(RelationId(oid))
+            .filter(|id| cx.catalog.has_relation(*id))
+            .or_else(|| cx.catalog.fragment_by_id(FragmentId(oid)).map(|(table, _)| table.id));
+        let Some(id) = id else { return Ok(Datum::Null) };
+        acl::has_any(cx.catalog, self.role, Securable::Relation(id), valid, self.privileges).map(Datum::Bool)
+    }
+
+    fn on_schema(&self, catalog: &Catalog) -> Result<Datum> {
+        let oid = match self.object {
+            Datum::Text(name) => objects::schema_oid(name)?,
+            oid => oid.get()?,
+        };
+        if oid != definitions::PUBLIC {
+            return self.on_system_object(catalog, Privileges::SCHEMA, Privileges::USAGE);
+        }
+        acl::has_any(catalog, self.role, Securable::Schema, Privileges::SCHEMA, self.privileges).map(Datum::Bool)
+    }
+
+    /// On a system table or schema, every role has the privilege `public`, and only superusers have more.
+    fn on_system_object(&self, catalog: &Catalog, valid: Privileges, public: Privileges) -> Result<Datum> {
+        let requested = acl::parse_privileges(valid, self.privileges)?;
+        Ok(Datum::Bool(
+            requested.contains(&(public, false)) || self.role.is_some_and(|role| catalog.is_superuser(role)),
+        ))
+    }
+
+    fn on_role(&self, catalog: &Catalog) -> Result<Datum> {
+        let (member, role) = (self.role.unwrap_or_default(), role_name(catalog, self.object)?);
+        let mut any = false;
+        for word in self.privileges.split(',').map(str::trim) {
+            any |= match word.to_ascii_uppercase().as_str() {
+                "MEMBER" => catalog.is_member(member, role),
+                "USAGE" => catalog.has_privileges_of_role(member, role),
+                "MEMBER WITH GRANT OPTION"
+                | "MEMBER WITH ADMIN OPTION"
+                | "USAGE WITH GRANT OPTION"
+                | "USAGE WITH ADMIN OPTION" => catalog.can_grant_membership(member, role),
+                _ => {
+                    let message = format!("unrecognized privilege type: \"{word}\"");
+                    return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+                }
+            };
+        }
+        Ok(Datum::Bool(any))
+    }
+}
+
+/// Returns the name of a role that an argument gives by name or by OID.
+fn role_name<'c>(catalog: &'c Catalog, argument: &Datum) -> Result<&'c str> {
+    if let Datum::Text(name) = argument {
+        return catalog.role_named(name).map(|role| role.name.as_str());
+    }
+    let oid: u32 = argument.get()?;
+    definitions::role_by_oid(catalog, oid)
+        .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("role with OID {oid} does not exist")))
+}

@@ -1,0 +1,46 @@
+//! The sizes of tables, sites and the database.
+//!
+//! Invariant: a fragment counts once, however many replicas it has. Indexes are stored with their table's rows, so a
+//! table's size includes them and their own size is 0.
+
+use super::{Call, CallContext, Code};
+use atoll_model::{Fragment, Result, Table};
+use atoll_sql::types::Datum;
+
+pub(super) fn lookup(name: &str) -> Option<Code> {
+    let code: Code = match name {
+        "pg_relation_size" | "pg_table_size" | "pg_total_relation_size" => relation_size,
+        "pg_indexes_size" => |_, _| Ok(Datum::Int8(0)),
+        "pg_database_size" => |cx, _| Ok(total_size(cx, |_, _| true)),
+        "pg_tablespace_size" => site_size,
+        _ => return None,
+    };
+    Some(code)
+}
+
+fn relation_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let oid: u32 = call.argument(0)?;
+    Ok(total_size(cx, |table, fragment| table.id.0 == oid || fragment.id.0 == oid))
+}
+
+fn site_size(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let argument: &Datum = call.argument(0)?;
+    let site = cx.catalog.sites.values().find(|site| match argument {
+        Datum::Text(name) => site.name == name.as_str(),
+        oid => *oid == Datum::Oid(site.id.0),
+    });
+    let Some(site) = site else { return Ok(Datum::Int8(0)) };
+    // Data allocated to a replica group is stored on its members.
+    let is_on_site = |replica| replica == site.id || cx.catalog.storage_sites(replica).contains(&site.id);
+    Ok(total_size(cx, |_, fragment| fragment.replicas.iter().copied().any(is_on_site)))
+}
+
+/// Returns the sum of the sizes of the fragments for which `includes` is true.
+fn total_size(cx: &CallContext<'_>, includes: impl Fn(&Table, &Fragment) -> bool) -> Datum {
+    let mut bytes = 0;
+    for table in cx.catalog.tables.values() {
+        let fragments = table.fragments.iter().filter(|fragment| includes(table, fragment));
+        bytes += fragments.map(|fragment| cx.session.fragment_bytes(table, fragment.id)).sum::<u64>();
+    }
+    Datum::Int8(i64::try_from(bytes).unwrap_or(i64::MAX))
+}

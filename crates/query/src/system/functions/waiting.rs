@@ -1,0 +1,113 @@
+//! The functions that may wait for a lock, a timer or another node.
+//!
+//! Invariant: they wait asynchronously, so cancel requests and timeouts can interrupt them.
+
+use super::{Call, CallContext, objects};
+use crate::access::AdvisoryCall;
+use crate::clock;
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::advisory::AdvisoryKey;
+use atoll_sql::catalog::TypeId;
+use atoll_sql::types::{Datum, Settings, TimestampTz};
+use std::time::Duration;
+
+/// A function that may wait.
+#[derive(Clone, Copy)]
+pub(super) enum Operation {
+    NextValue,
+    SetValue,
+    Sleep,
+    Advisory,
+    Locate,
+    ResolveTransaction,
+}
+
+impl Operation {
+    pub(super) fn named(name: &str) -> Option<Operation> {
+        Some(match name {
+            "nextval" => Operation::NextValue,
+            "setval" => Operation::SetValue,
+            "pg_sleep" | "pg_sleep_for" | "pg_sleep_until" => Operation::Sleep,
+            "locate" => Operation::Locate,
+            "resolve_transaction" => Operation::ResolveTransaction,
+            _ if name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_") => Operation::Advisory,
+            _ => return None,
+        })
+    }
+
+    pub(super) async fn run(self, cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+        match self {
+            Operation::NextValue => {
+                let sequence = objects::sequence(cx, call.argument(0)?)?;
+                cx.session.advance_sequence(sequence).await.map(Datum::Int8)
+            }
+            Operation::SetValue => set_value(cx, call).await,
+            Operation::Sleep => sleep(call).await,
+            Operation::Advisory => advisory(cx, call).await,
+            Operation::Locate => locate(cx, call).await,
+            Operation::ResolveTransaction => resolve_transaction(cx, call).await,
+        }
+    }
+}
+
+async fn set_value(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let sequence = objects::sequence(cx, call.argument(0)?)?;
+    let (value, called) = (call.argument(1)?, call.argument::<Option<bool>>(2)?.unwrap_or(true));
+    cx.session.position_sequence(sequence, value, called).await?;
+    Ok(Datum::Int8(value))
+}
+
+async fn sleep(call: &Call<'_>) -> Result<Datum> {
+    let seconds: f64 = match call.argument::<&Datum>(0)? {
+        Datum::Interval(interval) => interval.length() as f64 / 1e6,
+        Datum::TimestampTz(end) => {
+            end.micros().saturating_sub(TimestampTz::from_unix_micros(clock::now()).micros()) as f64 / 1e6
+        }
+        seconds => seconds.get()?,
+    };
+    if seconds > 0.0 {
+        tokio::time::sleep(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)).await;
+    }
+    Ok(Datum::Void)
+}
+
+async fn advisory(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let name = call.function.name;
+    let operation = match call.arguments {
+        [key] => AdvisoryCall::of_function(name, AdvisoryKey::One(key.get()?)),
+        [first, second] => AdvisoryCall::of_function(name, AdvisoryKey::Two(first.get()?, second.get()?)),
+        _ => AdvisoryCall::UnlockAll,
+    };
+    let succeeded = cx.session.advisory(operation).await?;
+    Ok(if call.function.result == TypeId::VOID { Datum::Void } else { succeeded.into() })
+}
+
+async fn locate(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let table: &str = call.argument(0)?;
+    let values = match call.arguments {
+        // This overload gives untyped parameters a type.
+        [_, Datum::Array(texts)] if call.function.variadic == Some(TypeId::TEXT) => texts.elements(),
+        arguments => &arguments[1..],
+    };
+    if values.iter().any(Datum::is_null) {
+        return Ok(Datum::Null);
+    }
+    // The default settings print dates and floats without ambiguity or loss.
+    let texts = values.iter().map(|value| value.try_to_text(&Settings::default())).collect::<Result<Vec<_>>>()?;
+    let key: Vec<&str> = texts.iter().map(String::as_str).collect();
+    cx.session.locate(table, &key).await.map(Datum::from)
+}
+
+async fn resolve_transaction(cx: &CallContext<'_>, call: &Call<'_>) -> Result<Datum> {
+    let name: &str = call.argument(0)?;
+    let commit = match call.argument::<&str>(1)? {
+        "commit" => true,
+        "rollback" => false,
+        other => {
+            let message = format!("transaction outcome must be 'commit' or 'rollback', not '{other}'");
+            return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+        }
+    };
+    let count = cx.session.resolve_transaction(name, commit).await?;
+    Ok(Datum::Int8(i64::try_from(count).unwrap_or(i64::MAX)))
+}

@@ -1,0 +1,147 @@
+//! The statements that administer fragments and nodes.
+//!
+//! Invariant: only administrators may run these statements, and only outside a transaction block, because their work
+//! continues independently of the session.
+
+mod splits;
+mod verify;
+
+use crate::privileges;
+use crate::shared::EngineShared;
+use atoll_model::{Catalog, Error, ErrorKind, NodeId, Result};
+use atoll_ports::cluster::{MoveRequest, RebalanceRequest, Transaction};
+use atoll_ports::repair::{LossScope, Repair};
+use atoll_ports::session::{Execution, Notice, ResultColumn};
+use atoll_query::access::Identity;
+use atoll_sql::syntax::tree::{ClusterOperation, DataLossScope, FragmentName, Name};
+use std::sync::Arc;
+
+/// The state of the session that a cluster operation depends on.
+pub(crate) struct ClusterContext<'a> {
+    /// The state that all sessions share.
+    pub(crate) shared: &'a Arc<EngineShared>,
+    /// The session's role and time zone.
+    pub(crate) identity: &'a Identity,
+    /// True inside an explicit transaction block.
+    pub(crate) is_in_block: bool,
+    /// The session's open transaction, if any.
+    pub(crate) txn: Option<&'a dyn Transaction>,
+}
+
+/// Returns the result columns of an operation.
+pub(crate) fn columns(operation: &ClusterOperation) -> Vec<ResultColumn> {
+    match operation {
+        ClusterOperation::SplitHotFragments(_) => splits::hot_fragment_columns(),
+        ClusterOperation::Verify(_) => verify::columns(),
+        _ => vec![],
+    }
+}
+
+/// Runs an operation. The caller must make a streamed result cancellable.
+///
+/// # Errors
+/// `InsufficientPrivilege`, `ActiveTransaction`, or the error of the operation.
+pub(crate) async fn run(
+    cx: &ClusterContext<'_>,
+    operation: &ClusterOperation,
+    notices: &mut Vec<Notice>,
+) -> Result<Execution> {
+    use ClusterOperation as Op;
+    let (cluster, catalog) = (&cx.shared.cluster, cx.shared.cluster.catalog());
+    let (command, action) = describe(operation);
+    privileges::check_administrator(&catalog, &cx.identity.current_user, action)?;
+    check_not_in_block(cx, operation, command)?;
+    let maintenance = cluster.maintenance();
+    match operation {
+        Op::MoveFragment { fragment, from, to, wait } => {
+            let (table, fragment) = resolve_fragment(&catalog, fragment)?;
+            let (from, to) = (from.as_ref().map(Name::to_string), to.to_string());
+            maintenance.move_fragment(MoveRequest { table, fragment, from, to, wait: *wait }).await?;
+        }
+        Op::CancelMove(fragment) => {
+            let (table, fragment) = resolve_fragment(&catalog, fragment)?;
+            maintenance.cancel_move(&table, &fragment).await?;
+        }
+        Op::RebuildFragment { fragment: FragmentName { name, table }, site, wait } => {
+            let (table, fragment) = (table.as_ref().map(Name::to_string), name.to_string());
+            repair(cx, Repair::Rebuild { table, fragment, site: site.to_string(), wait: *wait }, notices).await?;
+        }
+        Op::AcceptDataLoss(scope) => repair(cx, Repair::AcceptLoss(loss_scope(scope)), notices).await?,
+        Op::AddNode(address) => maintenance.add_node(address).await?,
+        Op::DrainNode { node, wait } | Op::RemoveNode { node, wait } => {
+            let remove = matches!(operation, Op::RemoveNode { .. });
+            maintenance.rebalance(RebalanceRequest { drained_node: Some(NodeId(*node)), remove, wait: *wait }).await?;
+        }
+        Op::Rebalance { wait } => {
+            maintenance.rebalance(RebalanceRequest { drained_node: None, remove: false, wait: *wait }).await?;
+        }
+        Op::SplitFragment { fragment, at } => splits::split(cx, &catalog, fragment, at).await?,
+        Op::MergeFragments { first, second, table } => {
+            splits::merge(cx, &catalog, table.as_deref(), first, second).await?
+        }
+        Op::SaltKey { table, key, buckets } => return splits::salt(cx, &catalog, table, key, Some(*buckets)).await,
+        Op::UnsaltKey { table, key } => return splits::salt(cx, &catalog, table, key, None).await,
+        Op::SplitHotFragments(table) => return splits::split_hot(cx, table.as_ref()).await,
+        Op::ResetFragmentStatistics => cluster.splitter().reset_loads().await?,
+        Op::Verify(tables) => return verify::start(cx.shared, &catalog, tables),
+    }
+    Ok(Execution::Done { tag: command, rows: None })
+}
+
+/// Returns the name of an operation, and the action that a permission error reports.
+fn describe(operation: &ClusterOperation) -> (&'static str, &'static str) {
+    use ClusterOperation as Op;
+    match operation {
+        Op::MoveFragment { .. } => ("MOVE FRAGMENT", "move a fragment"),
+        Op::CancelMove(_) => ("CANCEL MOVE", "move a fragment"),
+        Op::RebuildFragment { .. } => ("REBUILD FRAGMENT", "rebuild a replica"),
+        Op::AcceptDataLoss(_) => ("ACCEPT DATA LOSS", "accept data loss"),
+        Op::AddNode(_) => ("ADD NODE", "add a node"),
+        Op::DrainNode { .. } => ("DRAIN NODE", "move fragments between nodes"),
+        Op::RemoveNode { .. } => ("REMOVE NODE", "move fragments between nodes"),
+        Op::Rebalance { .. } => ("REBALANCE", "move fragments between nodes"),
+        Op::SplitFragment { .. } => ("SPLIT FRAGMENT", "split a fragment"),
+        Op::MergeFragments { .. } => ("MERGE FRAGMENTS", "merge fragments"),
+        Op::SaltKey { .. } => ("SALT KEY", "salt a key"),
+        Op::UnsaltKey { .. } => ("UNSALT KEY", "unsalt a key"),
+        Op::SplitHotFragments(_) => ("SPLIT HOT FRAGMENTS", "split a fragment"),
+        Op::ResetFragmentStatistics => ("RESET FRAGMENT STATISTICS", "reset fragment statistics"),
+        // VERIFY changes nothing, but it reveals row keys and blocks DDL.
+        Op::Verify(_) => ("VERIFY", "verify tables"),
+    }
+}
+
+fn check_not_in_block(cx: &ClusterContext<'_>, operation: &ClusterOperation, command: &str) -> Result<()> {
+    let is_verify = matches!(operation, ClusterOperation::Verify(_));
+    // An implicit transaction counts too, because earlier statements in the query string are not committed yet.
+    if !cx.is_in_block && !cx.txn.is_some_and(|txn| is_verify || txn.has_writes()) {
+        return Ok(());
+    }
+    let error = Error::new(ErrorKind::ActiveTransaction, format!("{command} cannot run inside a transaction block"));
+    Err(if is_verify { error.detail("VERIFY checks committed data in separate transactions.") } else { error })
+}
+
+/// Returns the names of a fragment's table and of the fragment.
+fn resolve_fragment(catalog: &Catalog, fragment: &FragmentName) -> Result<(String, String)> {
+    let (table, index) = catalog.fragment_named(fragment.table.as_deref(), &fragment.name)?;
+    Ok((table.name.clone(), table.fragments[index].name.clone()))
+}
+
+async fn repair(cx: &ClusterContext<'_>, repair: Repair, notices: &mut Vec<Notice>) -> Result<()> {
+    for message in cx.shared.cluster.maintenance().repair(repair).await? {
+        notices.push(Notice { severity: "NOTICE", sqlstate: "00000", message, hint: None });
+    }
+    Ok(())
+}
+
+fn loss_scope(scope: &DataLossScope) -> LossScope {
+    match scope {
+        DataLossScope::Fragment { fragment, using } => LossScope::Fragment {
+            table: fragment.table.as_ref().map(Name::to_string),
+            fragment: fragment.name.to_string(),
+            keep: using.as_ref().map(Name::to_string),
+        },
+        DataLossScope::Table(table) => LossScope::Table(table.to_string()),
+        DataLossScope::Site(site) => LossScope::Site(site.to_string()),
+    }
+}

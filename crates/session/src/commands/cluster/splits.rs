@@ -1,0 +1,110 @@
+//! SPLIT FRAGMENT, MERGE FRAGMENTS, SALT KEY (which spreads the rows of a hot key over several fragments) and related
+//! statements.
+//!
+//! Invariant: if a statement names a colocated table, the request sent to the cluster names the root table of the
+//! colocation group and the root's fragments instead.
+
+use super::ClusterContext;
+use crate::ddl::{Binder, own_name};
+use atoll_model::{Catalog, Error, ErrorKind, Fragmentation, RepartitionOp, Result, SqlType, Table, Value};
+use atoll_ports::session::{Execution, ResultColumn};
+use atoll_ports::splits::HotFragment;
+use atoll_sql::syntax::tree::{Expr, FragmentName, QualifiedName};
+use std::sync::Arc;
+
+/// Executes SPLIT FRAGMENT. If `at` is empty, the cluster chooses the split point.
+pub(super) async fn split(
+    cx: &ClusterContext<'_>,
+    catalog: &Arc<Catalog>,
+    fragment: &FragmentName,
+    at: &[Expr],
+) -> Result<()> {
+    let (root, fragment) = root_fragment(catalog, fragment.table.as_deref(), &fragment.name)?;
+    let at = if at.is_empty() { None } else { Some(key_values(cx, catalog, root, at)?) };
+    cx.shared.cluster.splitter().repartition(&root.name, RepartitionOp::Split { fragment, at }).await
+}
+
+/// Executes MERGE FRAGMENTS.
+pub(super) async fn merge(
+    cx: &ClusterContext<'_>,
+    catalog: &Catalog,
+    table: Option<&str>,
+    first: &str,
+    second: &str,
+) -> Result<()> {
+    let (root, lower) = root_fragment(catalog, table, first)?;
+    let (other, upper) = root_fragment(catalog, table, second)?;
+    if root.id != other.id {
+        let message = format!("fragments \"{first}\" and \"{second}\" belong to different tables");
+        return Err(Error::new(ErrorKind::InvalidParameterValue, message));
+    }
+    cx.shared.cluster.splitter().repartition(&root.name, RepartitionOp::Merge(lower, upper)).await
+}
+
+/// Executes SALT KEY, or UNSALT KEY if `buckets` is `None`.
+pub(super) async fn salt(
+    cx: &ClusterContext<'_>,
+    catalog: &Arc<Catalog>,
+    table: &QualifiedName,
+    key: &[Expr],
+    buckets: Option<u64>,
+) -> Result<Execution> {
+    let root = root_by_key(catalog, &own_name(table)?)?;
+    let key = key_values(cx, catalog, root, key)?;
+    let operation = match buckets {
+        // The catalog reports a count that is too large.
+        Some(buckets) => RepartitionOp::Salt { key, buckets: u32::try_from(buckets).unwrap_or(u32::MAX) },
+        None => RepartitionOp::Unsalt(key),
+    };
+    cx.shared.cluster.splitter().repartition(&root.name, operation).await?;
+    Ok(Execution::Done { tag: "ALTER TABLE", rows: None })
+}
+
+/// Returns the result columns of SPLIT HOT FRAGMENTS.
+pub(super) fn hot_fragment_columns() -> Vec<ResultColumn> {
+    ["table_name", "fragment", "action", "detail"].map(|name| ResultColumn::new(name, SqlType::Text)).into()
+}
+
+/// Executes SPLIT HOT FRAGMENTS.
+pub(super) async fn split_hot(cx: &ClusterContext<'_>, table: Option<&QualifiedName>) -> Result<Execution> {
+    let table = table.map(own_name).transpose()?;
+    let row = |HotFragment { table, fragment, action, detail }| {
+        [table, fragment, action.to_owned(), detail].map(Value::Text).to_vec()
+    };
+    let rows = cx.shared.cluster.splitter().split_hot(table.as_deref()).await?.into_iter().map(row).collect();
+    Ok(Execution::Rows { columns: hot_fragment_columns(), rows, tag: "SPLIT HOT FRAGMENTS" })
+}
+
+/// Evaluates values for a table's fragmentation key. Extra values become NULL, and the catalog reports the wrong count.
+fn key_values(cx: &ClusterContext<'_>, catalog: &Arc<Catalog>, table: &Table, exprs: &[Expr]) -> Result<Vec<Value>> {
+    let (definitions, positions) = (cx.shared.definitions(catalog), table.fragmentation_positions());
+    let binder = Binder::new(&definitions, cx.identity, "");
+    let value = |(index, expr): (usize, &Expr)| match positions.get(index) {
+        Some(position) => binder.constant(expr, &table.columns[*position].ty).map_err(Error::without_position),
+        None => Ok(Value::Null),
+    };
+    exprs.iter().enumerate().map(value).collect()
+}
+
+/// Returns the root table of a fragment's colocation group, and the name of the corresponding root fragment.
+fn root_fragment<'a>(catalog: &'a Catalog, table: Option<&str>, fragment: &str) -> Result<(&'a Arc<Table>, String)> {
+    let (table, fragment_index) = catalog.fragment_named(table, fragment)?;
+    let root = catalog.root_of(table);
+    Ok((root, root.fragments[fragment_index].name.clone()))
+}
+
+/// Returns the root table for the named table, which must have the same fragmentation key as the root.
+fn root_by_key<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a Arc<Table>> {
+    let undefined_table = || Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"));
+    let table = catalog.table(name).ok_or_else(undefined_table)?;
+    if matches!(table.fragmentation, Fragmentation::Derived { direct: false, .. }) {
+        return Err(Error::unsupported(format!(
+            "cannot salt a key of table \"{name}\" because its rows are placed with their parent rows"
+        ))
+        .hint(format!(
+            "Salt a key of table \"{}\" instead, and the colocated rows will follow.",
+            catalog.root_of(table).name
+        )));
+    }
+    Ok(catalog.root_of(table))
+}

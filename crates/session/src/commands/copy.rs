@@ -1,0 +1,143 @@
+//! COPY: resolves the options and the columns. The front end encodes and decodes the data.
+//!
+//! Invariant: COPY needs the privileges of the SELECT or INSERT that it stands for.
+
+use crate::statement::StatementContext;
+use arrow_schema::Schema;
+use atoll_model::{Error, ErrorKind, Result, text};
+use atoll_ports::session::{CopyFormat, CopyIn, CopyOptions, Execution, ResultColumn};
+use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan};
+use atoll_query::{datums, rows};
+use atoll_sql::syntax::build;
+use atoll_sql::syntax::tree::{
+    CopyLocation, CopyRelation, CopyStatement, Dml, Name, OptionValue, QualifiedName, UtilityOption,
+};
+use atoll_sql::types::Datum;
+use std::sync::Arc;
+
+/// Starts a COPY. For `COPY (…) TO`, `query` has the authorized plan and its parameters.
+pub(crate) async fn run(
+    cx: &StatementContext,
+    statement: &CopyStatement,
+    query: Option<(Arc<RowPlan>, Vec<Datum>)>,
+) -> Result<Execution> {
+    let CopyStatement { relation, from, location, options, filter } = statement;
+    if *location != CopyLocation::Client {
+        return Err(Error::unsupported("COPY with a server-side file or program is not supported")
+            .hint("Use COPY ... FROM STDIN or TO STDOUT (psql's \\copy), or `atoll load`."));
+    }
+    if filter.is_some() {
+        return Err(Error::unsupported("COPY FROM with a WHERE clause is not supported"));
+    }
+    let options = copy_options(options)?;
+    let (plan, parameters) = match relation {
+        CopyRelation::Table { name, columns } if *from => return copy_from(cx, name, columns, options).await,
+        CopyRelation::Table { name, columns } => {
+            let targets = columns.iter().map(|name| build::column(name)).chain(columns.is_empty().then(build::star));
+            (authorized_plan(cx, &build::select(targets, build::table(name.clone()), None).into())?, Vec::new())
+        }
+        CopyRelation::Query(_) => query.ok_or_else(|| Error::internal("the query of COPY has not been bound"))?,
+    };
+    if !plan.returns_rows() {
+        return Err(Error::unsupported("COPY query must have a RETURNING clause"));
+    }
+    let columns = plan.columns.clone();
+    let stream = cx.cancellable(row::run_to_batches(plan, cx.run_context(), parameters).await?);
+    Ok(Execution::CopyOut { options, columns, schema: Arc::new(Schema::empty()), stream })
+}
+
+fn authorized_plan(cx: &StatementContext, statement: &Dml) -> Result<Arc<RowPlan>> {
+    let plan = cx.bind(statement, BindOptions::default()).map_err(Error::without_position)?;
+    cx.authorize(&plan).map(|()| plan)
+}
+
+async fn copy_from(
+    cx: &StatementContext,
+    name: &QualifiedName,
+    names: &[Name],
+    options: CopyOptions,
+) -> Result<Execution> {
+    let plan = authorized_plan(cx, &BulkInsert::statement(name.clone(), names))?;
+    let table = plan.targets.first().ok_or_else(|| Error::internal("COPY FROM has no target table"))?;
+    let positions = match names {
+        [] => datums::visible_positions(table),
+        _ => names.iter().filter_map(|name| table.position_of(name)).collect(),
+    };
+    let columns: Vec<ResultColumn> = positions
+        .iter()
+        .map(|at| ResultColumn::new(table.columns[*at].name.clone(), table.columns[*at].ty.clone()))
+        .collect();
+    let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
+    let sink = Box::new(BulkInsert::new(cx.run_context(), &plan.definitions, cx.identity(), table, positions).await?);
+    Ok(Execution::CopyIn(Box::new(CopyIn { options, table: table.name.clone(), columns, schema, sink })))
+}
+
+fn copy_options(options: &[UtilityOption]) -> Result<CopyOptions> {
+    let (mut format, mut header) = (CopyFormat::Text, None);
+    let (mut delimiter, mut null, mut quote, mut escape) = (None, None, b'"', None);
+    for option in options {
+        match option.name.as_str() {
+            "format" => format = copy_format(&string(option)?)?,
+            "delimiter" => delimiter = Some(byte(option)?),
+            "null" => null = Some(string(option)?),
+            "quote" => quote = byte(option)?,
+            "escape" => escape = Some(byte(option)?),
+            "header" if string(option).is_ok_and(|value| value.eq_ignore_ascii_case("match")) => {
+                return Err(Error::unsupported("COPY option HEADER MATCH is not supported"));
+            }
+            "header" => header = Some(boolean(option)?),
+            // Rows never need freezing, so the option has nothing to save.
+            "freeze" => _ = boolean(option)?,
+            "encoding" if string(option)?.to_lowercase().replace(['-', '_'], "") == "utf8" => {}
+            "encoding" => {
+                return Err(Error::unsupported(format!("COPY encoding \"{}\" is not supported", string(option)?)));
+            }
+            name @ ("force_quote" | "force_not_null" | "force_null") => {
+                return Err(Error::unsupported(format!("COPY option {} is not supported", name.to_uppercase())));
+            }
+            name => return Err(Error::new(ErrorKind::Syntax, format!("option \"{name}\" not recognized"))),
+        }
+    }
+    let text_options = [("DELIMITER", delimiter.is_some()), ("NULL", null.is_some()), ("HEADER", header.is_some())];
+    if let Some((name, _)) = text_options.iter().find(|(_, is_given)| *is_given && format == CopyFormat::Binary) {
+        return Err(Error::new(ErrorKind::Syntax, format!("cannot specify {name} in BINARY mode")));
+    }
+    let (default_delimiter, default_null) = if format == CopyFormat::Csv { (b',', "") } else { (b'\t', "\\N") };
+    Ok(CopyOptions {
+        format,
+        delimiter: delimiter.unwrap_or(default_delimiter),
+        null: null.unwrap_or_else(|| default_null.to_owned()),
+        header: header.unwrap_or(false),
+        quote,
+        escape: escape.unwrap_or(quote),
+    })
+}
+
+fn copy_format(name: &str) -> Result<CopyFormat> {
+    match name.to_lowercase().as_str() {
+        "text" => Ok(CopyFormat::Text),
+        "csv" => Ok(CopyFormat::Csv),
+        "binary" => Ok(CopyFormat::Binary),
+        _ => Err(Error::new(ErrorKind::InvalidParameterValue, format!("COPY format \"{name}\" not recognized"))),
+    }
+}
+
+fn string(option: &UtilityOption) -> Result<String> {
+    match &option.value {
+        Some(OptionValue::String(value) | OptionValue::Number(value)) => Ok(value.to_string()),
+        Some(OptionValue::Integer(value)) => Ok(value.to_string()),
+        _ => Err(Error::new(ErrorKind::Syntax, format!("{} requires a parameter", option.name))),
+    }
+}
+
+fn byte(option: &UtilityOption) -> Result<u8> {
+    match string(option)?.as_bytes() {
+        [byte] => Ok(*byte),
+        _ => Err(Error::unsupported(format!("COPY {} must be a single one-byte character", option.name))),
+    }
+}
+
+fn boolean(option: &UtilityOption) -> Result<bool> {
+    let value = if option.value.is_none() { Ok(true) } else { text::parse_bool(&string(option)?) };
+    value.map_err(|_| Error::new(ErrorKind::Syntax, format!("{} requires a Boolean value", option.name)))
+}

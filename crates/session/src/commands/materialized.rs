@@ -1,0 +1,170 @@
+//! Tables that are populated by a query: CREATE TABLE … AS and materialized views.
+//!
+//! Invariant: a refresh does not change a view's column types. It converts and rounds the query's values to them.
+
+mod scales;
+
+use super::steps;
+use crate::ddl::{self, BoundDdl, DdlStep};
+use crate::privileges;
+use crate::settings::Settings;
+use crate::statement::StatementContext;
+use atoll_model::{CatalogCommand, Error, ErrorKind, MaterializedView, Result, SqlType, Value};
+use atoll_ports::session::{Execution, Notice};
+use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
+use atoll_query::{clock, datums};
+use atoll_sql::algebra::OutputColumn;
+use atoll_sql::syntax::parse_query;
+use atoll_sql::syntax::tree::{CreateTable, ObjectKind, QualifiedName};
+use atoll_sql::types::{self, Datum, Type};
+use std::sync::Arc;
+
+/// Number of rows that are converted and written at a time.
+const WRITE_BATCH_ROWS: usize = 8192;
+
+/// Executes CREATE TABLE … AS or CREATE MATERIALIZED VIEW. The caller has bound and authorized the query's `plan`.
+pub(crate) async fn create_table_as(
+    cx: &StatementContext,
+    create: &CreateTable,
+    text: &str,
+    plan: &Arc<RowPlan>,
+    parameters: &[Datum],
+) -> Result<Execution> {
+    privileges::check_like_clauses(create, &cx.authorization(), &cx.identity().current_user)?;
+    let query = create.query.as_ref().ok_or_else(|| Error::internal("CREATE TABLE AS has no query"))?;
+    let (name, is_view) = (ddl::own_name(&create.name)?, create.kind == ObjectKind::MaterializedView);
+    let tag = if is_view { "CREATE MATERIALIZED VIEW" } else { "CREATE TABLE AS" };
+    if cx.catalog().names.contains_key(&name) {
+        let message = format!("relation \"{name}\" already exists");
+        if !create.if_not_exists {
+            return Err(Error::new(ErrorKind::DuplicateTable, message));
+        }
+        cx.notice(Notice { severity: "NOTICE", sqlstate: "42P07", message: message + ", skipping", hint: None });
+        return Ok(Execution::Done { tag, rows: None });
+    }
+    if plan.writes() {
+        return Err(Error::unsupported(format!("{tag} must not use data-modifying statements in WITH")));
+    }
+    let define = |columns| steps::bind_with(cx, text, |binder| ddl::create_table(binder, create, Some(columns)));
+    let mut columns = ddl::columns_from_query(output(plan), &query.columns)?;
+    // The final column types depend on the rows, but an invalid statement must fail before its query runs.
+    privileges::check_steps(&define(columns.clone())?.steps, &cx.catalog(), cx.identity())?;
+    let rows = if query.with_data { cx.rows(plan, parameters).await? } else { vec![] };
+    scales::widen(&mut columns, &plan.algebra, (!is_view).then_some(rows.as_slice()));
+    steps::execute(cx, BoundDdl { tag: "CREATE TABLE", ..define(columns)? }).await?;
+    if !query.with_data {
+        return Ok(Execution::Done { tag, rows: None });
+    }
+    Ok(Execution::Done { tag: "SELECT", rows: Some(populate(cx, &name, output(plan), rows).await?) })
+}
+
+/// Executes REFRESH MATERIALIZED VIEW. Readers see the old rows until it commits. DDL is blocked only while the new
+/// rows are written.
+pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_data: bool) -> Result<Execution> {
+    let (name, catalog) = (ddl::relation_name(name)?, cx.catalog());
+    let (Some(table), Some(view)) = (catalog.table(&name), catalog.materialized(&name)) else {
+        return Err(match catalog.names.contains_key(&name) {
+            true => Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a materialized view")),
+            false => Error::new(ErrorKind::UndefinedTable, format!("relation \"{name}\" does not exist")),
+        });
+    };
+    let command = CatalogCommand::Refresh { name: name.clone(), as_of: with_data.then(clock::now) };
+    privileges::check_steps(&[DdlStep::Apply(command.clone())], &catalog, cx.identity())?;
+    let truncate = steps::apply_as_owner(&cx.txn, command, &cx.identity().current_user);
+    if with_data {
+        let (owner_cx, plan) = bind_view(cx, catalog.owner_of(table.id), view)?;
+        owner_cx.authorize(&plan)?;
+        let rows = view_rows(&owner_cx, &plan).await?;
+        truncate.await?;
+        populate(&owner_cx, &name, output(&plan), rows).await?;
+    } else {
+        truncate.await?;
+    }
+    Ok(Execution::Done { tag: "REFRESH MATERIALIZED VIEW", rows: None })
+}
+
+/// Binds a view's query, and returns it with the context in which it runs. That context has the role of the view's
+/// owner, so the query never gains the privileges of the role that refreshes the view.
+pub(crate) fn bind_view(
+    cx: &StatementContext,
+    owner: &str,
+    view: &MaterializedView,
+) -> Result<(StatementContext, Arc<RowPlan>)> {
+    let mut settings = Settings::clone(cx.settings());
+    settings.set_role(Some(owner), cx.catalog().is_superuser(owner), false);
+    // A view with automatic refresh uses its stored settings, so that manual and automatic refreshes produce the same
+    // rows. Other views use the session's settings, as in PostgreSQL.
+    if let Some(stored) = view.settings.as_ref().filter(|_| view.refresh.is_some()) {
+        settings.set("TimeZone", Some(stored.time_zone.as_str()))?;
+        settings.set("DateStyle", Some(stored.date_style.as_str()))?;
+    }
+    let cx = cx.with_settings(Arc::new(settings));
+    let options = BindOptions { text: &view.query, ..BindOptions::default() };
+    let plan = parse_query(&view.query).and_then(|query| cx.bind(&query.into(), options));
+    Ok((cx, plan.map_err(Error::without_position)?))
+}
+
+/// Runs a view's query. Aggregates only read the fragments that have changed since the last refresh.
+async fn view_rows(cx: &StatementContext, plan: &Arc<RowPlan>) -> Result<Vec<Vec<Datum>>> {
+    let partials = plan.dependencies().map(|_| cx.shared.partial_aggregates.clone());
+    row::query_rows(plan, &RunContext { partials, ..cx.run_context() }, &[]).await
+}
+
+fn output(plan: &RowPlan) -> &[OutputColumn] {
+    plan.algebra.output.as_deref().unwrap_or_default()
+}
+
+/// Inserts a query's result into a table that this transaction has created or emptied. Returns the number of rows.
+async fn populate(cx: &StatementContext, name: &str, columns: &[OutputColumn], rows: Vec<Vec<Datum>>) -> Result<u64> {
+    let definitions = cx.definitions();
+    let table =
+        definitions.catalog().table(name).ok_or_else(|| Error::internal("new table is missing from the catalog"))?;
+    let mut positions = datums::visible_positions(table);
+    if columns.len() > positions.len() {
+        let message = format!("the query of materialized view \"{name}\" returns more columns than the view has");
+        return Err(Error::new(ErrorKind::DatatypeMismatch, message).hint("Drop the view and create it again."));
+    }
+    positions.truncate(columns.len());
+    let settings = types::Settings::with_zone(&cx.identity().zone)?;
+    let conversions: Vec<Conversion<'_>> = std::iter::zip(columns, &positions)
+        .map(|(column, position)| Conversion::new(&column.ty, &table.columns[*position].ty))
+        .collect::<Result<_>>()?;
+    let convert = |row: Vec<Datum>| -> Result<Vec<Value>> {
+        row.into_iter().zip(&conversions).map(|(value, conversion)| conversion.apply(value, &settings)).collect()
+    };
+    let mut insert = BulkInsert::new(cx.run_context(), &definitions, cx.identity(), table, positions).await?;
+    let mut rows = rows.into_iter();
+    while !rows.as_slice().is_empty() {
+        let batch = rows.by_ref().take(WRITE_BATCH_ROWS).map(convert).collect::<Result<_>>()?;
+        insert.write(batch).await?;
+    }
+    Ok(insert.rows())
+}
+
+/// Converts the values of a result column for a stored column. The types differ if the result's type cannot be stored,
+/// or if an older release has created the view.
+struct Conversion<'a> {
+    stored: &'a SqlType,
+    target: Type,
+    changes_type: bool,
+}
+
+impl<'a> Conversion<'a> {
+    fn new(source: &Type, stored: &'a SqlType) -> Result<Self> {
+        let target = datums::type_of(&scales::with_declared_scale(stored))?;
+        Ok(Conversion { stored, changes_type: source.id != target.id, target })
+    }
+
+    fn apply(&self, value: Datum, settings: &types::Settings) -> Result<Value> {
+        let value = match (value, self.stored) {
+            (Datum::Null, _) => return Ok(Value::Null),
+            (value, _) if !self.changes_type => value,
+            (Datum::Numeric(number), SqlType::Int2) => number.to_i16()?.into(),
+            (Datum::Numeric(number), SqlType::Int4) => number.to_i32()?.into(),
+            (Datum::Numeric(number), SqlType::Int8) => number.to_i64()?.into(),
+            (Datum::Bpchar(text), _) => Datum::parse(text.trim_end_matches(' '), &self.target, settings)?,
+            (value, _) => Datum::parse(&value.try_to_text(settings)?, &self.target, settings)?,
+        };
+        datums::to_stored(&value.with_modifier(&self.target, false)?, self.stored)
+    }
+}

@@ -1,0 +1,66 @@
+//! Execution of DDL, COPY and the statements that administer the cluster.
+//!
+//! Invariant: each command checks its own privileges before it changes anything.
+
+pub(crate) mod cluster;
+pub(crate) mod copy;
+pub(crate) mod materialized;
+mod steps;
+mod unreplicated;
+mod unsupported;
+
+use crate::ddl::{self, BoundDdl};
+use crate::statement::StatementContext;
+use crate::{privileges, services};
+use atoll_model::{Error, ErrorKind, Result};
+use atoll_ports::session::Execution;
+use atoll_ports::site::Isolation;
+use atoll_sql::syntax::tree::{ImportForeignSchema, Statement};
+
+/// Binds and runs a DDL statement that was parsed from `text`.
+///
+/// # Errors
+/// The statement's error, or `NotSupported` for a statement that is not implemented.
+pub(crate) async fn run_ddl(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
+    privileges::check_before_binding(statement, &cx.authorization(), &cx.identity().current_user)?;
+    let bound = match statement {
+        // A refresh never blocks readers, with or without CONCURRENTLY.
+        Statement::RefreshMaterializedView { name, with_data, concurrently: _ } => {
+            return materialized::refresh(cx, name, *with_data).await;
+        }
+        Statement::ImportForeignSchema(import) => bind_import(cx, import, text).await?,
+        _ => {
+            check_consumer(cx, statement).await?;
+            let bound = steps::bind_with(cx, text, |binder| ddl::bind(statement, binder))?;
+            bound.ok_or_else(|| unsupported::error(statement))?
+        }
+    };
+    let tag = bound.tag;
+    steps::execute(cx, bound).await?;
+    Ok(Execution::Done { tag, rows: None })
+}
+
+/// Fetches the definitions of a site's tables, and binds their adoption.
+async fn bind_import(cx: &StatementContext, import: &ImportForeignSchema, text: &str) -> Result<BoundDdl> {
+    ddl::check_import(import)?;
+    let catalog = cx.catalog();
+    let site = catalog
+        .site(&import.server)
+        .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("site \"{}\" does not exist", import.server)))?;
+    let tables = cx.shared.cluster.sites().site_tables(site.id, &import.schema).await?;
+    steps::bind_with(cx, text, |binder| ddl::import_schema(binder, site, import, &tables))
+}
+
+/// Makes the checks of CREATE CONSUMER and ALTER CONSUMER that need the transaction.
+async fn check_consumer(cx: &StatementContext, statement: &Statement) -> Result<()> {
+    let is_consumer_ddl = matches!(statement, Statement::CreateConsumer(_) | Statement::AlterConsumer { .. });
+    if is_consumer_ddl && cx.txn.options().isolation != Isolation::ReadCommitted {
+        // Events committed after the transaction's snapshot would be missed.
+        let message = "consumers can only be created or altered at isolation level READ COMMITTED";
+        return Err(Error::new(ErrorKind::ActiveTransaction, message));
+    }
+    if let Statement::CreateConsumer(create) = statement {
+        services::consumers::check(cx, &ddl::consumer_definition(create)?).await?;
+    }
+    Ok(())
+}

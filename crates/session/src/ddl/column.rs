@@ -1,0 +1,130 @@
+//! Binds column definitions, except for the constraints that need the whole table.
+//!
+//! Invariant: a column has a default or a sequence, never both.
+
+use super::names::duplicate_column;
+use super::{Binder, expression, leaderless, sequence, types};
+use atoll_model::{Column, Error, ErrorKind, NewColumn, ROW_ID_COLUMN, Result, SqlType, Table, Value};
+use atoll_sql::algebra::OutputColumn;
+use atoll_sql::syntax::tree::{ColumnDefinition, ConstraintKind, Identity, Name};
+use std::collections::HashSet;
+
+/// Maximum number of columns in a table, as in PostgreSQL.
+const MAX_COLUMNS: usize = 1600;
+
+/// Derives the columns of `CREATE TABLE … AS` from the query's result. `names` overrides the first names.
+pub(crate) fn columns_from_query(output: &[OutputColumn], names: &[Name]) -> Result<Vec<NewColumn>> {
+    if names.len() > output.len() {
+        return Err(Error::new(ErrorKind::Syntax, "too many column names were specified"));
+    }
+    let mut columns = Vec::with_capacity(output.len());
+    for (position, column) in output.iter().enumerate() {
+        let name = names.get(position).unwrap_or(&column.name);
+        let ty = types::result_type(&column.ty).ok_or_else(|| {
+            Error::unsupported(format!("cannot store column \"{name}\" of type {} in a table", column.ty))
+        })?;
+        append(&mut columns, plain(name, ty))?;
+    }
+    Ok(columns)
+}
+
+/// Returns a name that several columns of a result have.
+pub(super) fn repeated_name(columns: &[OutputColumn]) -> Option<&Name> {
+    let mut seen = HashSet::new();
+    columns.iter().map(|column| &column.name).find(|name| !seen.insert(*name))
+}
+
+/// Returns a nullable column without a default.
+pub(super) fn plain(name: &str, ty: SqlType) -> NewColumn {
+    let name = name.to_owned();
+    NewColumn { name, ty, not_null: false, default: None, missing: Value::Null, identity: None, merge: None }
+}
+
+/// Adds a column to those of a new table.
+pub(super) fn append(columns: &mut Vec<NewColumn>, column: NewColumn) -> Result<()> {
+    if columns.iter().any(|other| other.name == column.name) {
+        return Err(duplicate_column(&column.name));
+    }
+    if columns.len() == MAX_COLUMNS {
+        return Err(Error::new(ErrorKind::ProgramLimit, format!("tables can have at most {MAX_COLUMNS} columns")));
+    }
+    columns.push(column);
+    Ok(())
+}
+
+/// Returns the columns that statements can name.
+pub(super) fn visible(table: &Table) -> impl Iterator<Item = &Column> {
+    table.columns.iter().filter(|column| !column.hidden)
+}
+
+/// Looks up a visible column.
+pub(super) fn find<'t>(table: &'t Table, name: &str) -> Result<&'t Column> {
+    visible(table).find(|column| column.name == name).ok_or_else(|| {
+        let message = format!("column \"{name}\" of relation \"{}\" does not exist", table.name);
+        Error::new(ErrorKind::UndefinedColumn, message)
+    })
+}
+
+/// Binds the definition of a column of `table`.
+pub(super) fn define(binder: &Binder<'_>, table: &str, definition: &ColumnDefinition) -> Result<NewColumn> {
+    let mut column = without_constraints(binder, table, definition)?;
+    let name = definition.name.name.as_str();
+    let conflict =
+        |problem: &str| Error::new(ErrorKind::Syntax, format!("{problem} for column \"{name}\" of table \"{table}\""));
+    let mut is_nullable = false;
+    for constraint in &definition.constraints {
+        let has_default = column.identity.is_some() || column.default.is_some();
+        match &constraint.kind {
+            ConstraintKind::Null => is_nullable = true,
+            ConstraintKind::NotNull => column.not_null = true,
+            ConstraintKind::Default(_) if has_default => return Err(conflict("multiple default values specified")),
+            ConstraintKind::Default(expr) => column.default = expression::bind_default(binder, name, &column.ty, expr)?,
+            ConstraintKind::Identity(_) if has_default => return Err(conflict("both default and identity specified")),
+            ConstraintKind::Identity(Identity { always, options }) => {
+                let sequence = sequence::define_owned(binder.catalog, table, name, &column.ty, options)?;
+                column.identity = Some((*always, sequence));
+            }
+            ConstraintKind::Generated(_) => {
+                return Err(
+                    Error::unsupported("generated columns are not supported").hint("Use a view to compute the value.")
+                );
+            }
+            ConstraintKind::Check(_)
+            | ConstraintKind::Unique(_)
+            | ConstraintKind::PrimaryKey(_)
+            | ConstraintKind::Exclude(_)
+            | ConstraintKind::ForeignKey(_) => {}
+        }
+    }
+    column.not_null |= column.identity.is_some();
+    leaderless::apply_merge_defaults(&mut column);
+    if is_nullable && column.not_null {
+        return Err(conflict("conflicting NULL/NOT NULL declarations"));
+    }
+    Ok(column)
+}
+
+fn without_constraints(binder: &Binder<'_>, table: &str, definition: &ColumnDefinition) -> Result<NewColumn> {
+    let ColumnDefinition { name, ty, compression, foreign_options, collation, constraints: _ } = definition;
+    let name = name.name.as_str();
+    if name == ROW_ID_COLUMN {
+        let message = format!("column name \"{name}\" conflicts with a system column name");
+        return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+    }
+    if compression.is_some() {
+        return Err(Error::unsupported("column option COMPRESSION is not supported"));
+    }
+    if !foreign_options.is_empty() {
+        return Err(Error::unsupported("OPTIONS is not supported for columns"));
+    }
+    types::check_collation(collation.as_ref())?;
+    let declared = ty.as_ref().ok_or_else(|| Error::internal("column definition has no type"))?;
+    if let Some(ty) = types::serial_base_type(declared) {
+        let sequence = sequence::define_owned(binder.catalog, table, name, &ty, &[])?;
+        return Ok(NewColumn { identity: Some((false, sequence)), ..plain(name, ty) });
+    }
+    Ok(match types::bare_name(declared).and_then(leaderless::crdt_column_type) {
+        Some((merge, ty)) => NewColumn { merge: Some(merge), ..plain(name, ty) },
+        None => plain(name, types::sql_type(declared)?),
+    })
+}

@@ -1,0 +1,231 @@
+//! Binds CREATE TABLE, CREATE TOPIC and CREATE MATERIALIZED VIEW.
+//!
+//! Invariant: binding produces the final definition of every column, constraint and sequence of the new table.
+//! [`Catalog::apply`] adds only IDs and fragments.
+
+use super::names::column_names;
+use super::options::{self, TableOptions};
+use super::{
+    Binder, BoundDdl, column, constraint, fragment, own_name, placement, topic, types, undefined_table, validation,
+    view,
+};
+use atoll_model::{
+    BLOBS_TABLE, Catalog, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewIndex,
+    NewTable, Result, SqlType,
+};
+use atoll_sql::syntax::tree::{CreateTable, LikeOption, ObjectKind, Persistence, Phrase, TableElement};
+
+/// Binds the statement. If it has a query, `columns` holds the query's result columns.
+pub(crate) fn create_table(
+    binder: &Binder<'_>,
+    create: &CreateTable,
+    columns: Option<Vec<NewColumn>>,
+) -> Result<BoundDdl> {
+    reject_unsupported_clauses(create)?;
+    let mut bound = define(binder, create, columns)?;
+    if let Some(method) = create.access_method.as_deref().filter(|method| *method != "heap") {
+        bound.warning("01000", format!("table access method \"{method}\" has no effect"));
+    }
+    let mut keys = create.partition_by.iter().flat_map(|partition_by| &partition_by.keys);
+    if keys.any(|key| types::check_collation(key.collation.as_ref()).is_err()) {
+        bound.warning("01000", "COLLATE has no effect: partition keys are compared with the collation C".into());
+    }
+    Ok(bound)
+}
+
+fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColumn>>) -> Result<BoundDdl> {
+    let name = own_name(&create.name)?;
+    let tag = match create.kind {
+        ObjectKind::Topic => "CREATE TOPIC",
+        ObjectKind::MaterializedView => "CREATE MATERIALIZED VIEW",
+        _ => "CREATE TABLE",
+    };
+    if create.if_not_exists && binder.catalog.names.contains_key(&name) {
+        return Ok(BoundDdl::skipped_existing(tag, &name));
+    }
+    let options = options::parse_table_options(&options::pairs(&create.options), create.tablespace.as_deref())?;
+    let adopted = options::adopted_table(&create.site_options)?;
+    if let Some(partition) = &create.partition_of {
+        return fragment::create_fragment(binder, name, partition, options, adopted);
+    }
+    let broker = topic::broker_topic_definition(binder, create, &options)?;
+    check_intervals(create.kind, &options)?;
+    let mut table = NewTable::new(&name, columns.unwrap_or_default());
+    add_columns(binder, &mut table, create)?;
+    add_constraints(binder, &mut table, &create.elements)?;
+    let (retention, refresh) = (options.retention.flatten(), options.refresh.flatten());
+    if let Some(broker) = broker {
+        return Ok(topic::create_broker_topic(table, broker, retention));
+    }
+    placement::apply_placement(&mut table, create.partition_by.as_ref(), options, binder.catalog)?;
+    if let Some(adopted) = adopted {
+        return adopt(table, adopted, create.query.is_some());
+    }
+    let mut bound = BoundDdl::empty(tag);
+    if table.foreign_keys.iter().any(|key| key.parent == BLOBS_TABLE) {
+        bound.apply(CatalogCommand::CreateBlobs);
+    }
+    let table = Box::new(table);
+    bound.apply(match (create.kind, &create.query) {
+        (ObjectKind::Topic, _) => CatalogCommand::CreateTopic { table, retention, broker: None },
+        (ObjectKind::MaterializedView, Some(query)) => view::create_materialized(binder, table, query, refresh)?,
+        _ => CatalogCommand::CreateTable(table),
+    });
+    Ok(bound)
+}
+
+fn reject_unsupported_clauses(create: &CreateTable) -> Result<()> {
+    let CreateTable {
+        kind,
+        name: _,
+        persistence,
+        if_not_exists: _,
+        of_type,
+        partition_of,
+        elements,
+        inherits,
+        partition_by,
+        access_method: _,
+        options: _,
+        on_commit,
+        tablespace: _,
+        site_options,
+        query,
+    } = create;
+    Err(if *persistence == Persistence::Temporary || on_commit.is_some() {
+        Error::unsupported("temporary tables are not supported")
+            .hint("Use a regular table with a unique name and drop it afterwards, or use a CTE (WITH …).")
+    } else if *persistence == Persistence::Unlogged {
+        Error::unsupported("UNLOGGED tables are not supported")
+            .detail("Every commit is durable unless synchronous_commit is off.")
+    } else if of_type.is_some() {
+        Error::unsupported("CREATE TABLE … OF is not supported")
+    } else if !inherits.is_empty() {
+        Error::unsupported("table inheritance is not supported").hint("Use PARTITION BY to split a table.")
+    } else if partition_of.is_some() && !elements.is_empty() {
+        Error::unsupported("a fragment cannot have its own columns or constraints").hint("Declare them on its table.")
+    } else if partition_of.is_some() && partition_by.is_some() {
+        Error::unsupported("a fragment cannot be fragmented further")
+    } else if *kind == ObjectKind::Topic && (query.is_some() || !site_options.is_empty()) {
+        Error::unsupported("cannot create a topic from a query or an existing table")
+    } else {
+        return Ok(());
+    })
+}
+
+/// Rejects an interval option that applies only to another kind of table.
+fn check_intervals(kind: ObjectKind, options: &TableOptions) -> Result<()> {
+    let message = if options.retention.is_some() && kind != ObjectKind::Topic {
+        "option \"retention\" is valid only for topics"
+    } else if options.refresh.is_some() && kind != ObjectKind::MaterializedView {
+        "option \"refresh\" is valid only for materialized views"
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(ErrorKind::InvalidParameterValue, message))
+}
+
+fn add_columns(binder: &Binder<'_>, table: &mut NewTable, create: &CreateTable) -> Result<()> {
+    for element in &create.elements {
+        match element {
+            TableElement::Column(definition) => {
+                column::append(&mut table.columns, column::define(binder, &table.name, definition)?)?;
+            }
+            TableElement::Like { table: source, options } => {
+                copy_definition(binder.catalog, table, &own_name(source)?, options)?;
+            }
+            TableElement::Constraint(_) => {}
+        }
+    }
+    if create.kind == ObjectKind::Topic { add_event_columns(table) } else { Ok(()) }
+}
+
+/// Adds the columns that every topic has. They come last, so that an INSERT without a column list can omit them.
+fn add_event_columns(table: &mut NewTable) -> Result<()> {
+    for (name, ty, default) in [(EVENT_ID, SqlType::Uuid, "uuidv7()"), (EVENT_AT, SqlType::TimestampTz(None), "now()")]
+    {
+        let column = NewColumn { not_null: true, default: Some(default.to_owned()), ..column::plain(name, ty) };
+        column::append(&mut table.columns, column)?;
+    }
+    constraint::set_primary_key(table, None, vec![EVENT_ID.to_owned()])
+}
+
+fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableElement]) -> Result<()> {
+    for element in elements {
+        let (constraints, column) = match element {
+            TableElement::Column(column) => (column.constraints.as_slice(), Some(column.name.name.as_str())),
+            TableElement::Constraint(constraint) => (std::slice::from_ref(&**constraint), None),
+            TableElement::Like { .. } => continue,
+        };
+        for constraint in constraints {
+            if let Some(constraint) = constraint::resolve(constraint, column)? {
+                constraint::add(binder, table, constraint)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Binds `LIKE source`.
+fn copy_definition(
+    catalog: &Catalog,
+    table: &mut NewTable,
+    source: &str,
+    options: &[(LikeOption, bool)],
+) -> Result<()> {
+    for option in [LikeOption::Generated, LikeOption::Identity] {
+        if options.contains(&(option, true)) {
+            return Err(Error::unsupported(format!("LIKE … INCLUDING {} is not supported", option.keywords())));
+        }
+    }
+    let includes = |wanted: LikeOption| {
+        let last = options.iter().rfind(|(option, _)| *option == wanted || *option == LikeOption::All);
+        last.is_some_and(|(_, including)| *including)
+    };
+    let source = catalog.table(source).ok_or_else(|| undefined_table(source))?;
+    for original in column::visible(source) {
+        let copy = NewColumn {
+            not_null: original.not_null,
+            default: original.default.clone().filter(|_| includes(LikeOption::Defaults)),
+            merge: source.leaderless().and_then(|options| options.merge_of(original.id)),
+            ..column::plain(&original.name, original.ty.clone())
+        };
+        column::append(&mut table.columns, copy)?;
+    }
+    if includes(LikeOption::Constraints) {
+        table.checks.extend(source.checks.iter().map(|check| (check.name.clone(), check.expression.clone())));
+    }
+    if includes(LikeOption::Indexes) {
+        if source.primary_key.is_some() {
+            constraint::set_primary_key(table, None, column_names(source, &source.key))?;
+        }
+        table.uniques.extend(source.indexes.iter().filter(|index| index.unique).map(|index| NewIndex {
+            name: None,
+            columns: column_names(source, &index.columns),
+            unique: true,
+            constraint: index.constraint,
+        }));
+    }
+    Ok(())
+}
+
+/// Binds the adoption of a table that already exists at its site, as a single fragment.
+fn adopt(mut table: NewTable, adopted: String, has_query: bool) -> Result<BoundDdl> {
+    let reject = |message: &'static str| Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+    if has_query {
+        return reject("cannot create an adopted table from a query");
+    }
+    if table.fragments.is_some() || table.replicas != 1 {
+        return reject("adopted table must have exactly one fragment and one replica");
+    }
+    if table.fragmentation == NewFragmentation::Default {
+        table.fragmentation = NewFragmentation::Replicated;
+    }
+    table.adopted = Some(adopted);
+    // The external database has not enforced these constraints on the existing rows.
+    let checks = table.checks.iter().map(|(name, expression)| validation::check(&table.name, name, expression));
+    let checks = checks.collect::<Result<Vec<_>>>()?;
+    let mut bound = BoundDdl::single("CREATE TABLE", CatalogCommand::CreateTable(Box::new(table)));
+    bound.steps.extend(checks);
+    Ok(bound)
+}

@@ -1,0 +1,141 @@
+//! The SQL engine that the listeners connect to.
+//!
+//! Invariant: a session is opened only for a role that may log in.
+
+use crate::jobs;
+use crate::session::SqlSession;
+use crate::settings::Settings;
+use crate::shared::{EngineOptions, EngineShared};
+use atoll_macros::dyn_async;
+use atoll_model::{Catalog, CatalogVersion, Error, ErrorKind, RelationId, Result};
+use atoll_ports::cluster::Cluster;
+use atoll_ports::objects::ObjectStore;
+use atoll_ports::services::Services;
+use atoll_ports::session::{ConsumerMetrics, Credentials, Database, Notice, ObjectStoreRef, Session, Startup};
+use atoll_query::clock;
+use atoll_query::read::Workspace;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// Maximum number of entries in the cache of initial settings.
+const MAX_INITIAL_SETTINGS: u64 = 64;
+
+/// The key of cached initial settings: the catalog version, user, role, and the settings that the client requested.
+type StartupKey = (CatalogVersion, String, Option<String>, Vec<(String, String)>);
+
+/// The SQL engine.
+pub struct SqlEngine {
+    shared: Arc<EngineShared>,
+    /// Cached initial settings for sessions, because every HTTP request opens one.
+    initial_settings: moka::sync::Cache<StartupKey, Arc<Settings>>,
+}
+
+impl SqlEngine {
+    /// Creates an engine for a node, without external services.
+    pub fn new(cluster: Arc<dyn Cluster>, workspace: Workspace, options: EngineOptions) -> Self {
+        Self::with_services(cluster, workspace, options, None)
+    }
+
+    /// Creates an engine for a node, with the external services that store blobs, topics and cached results.
+    pub fn with_services(
+        cluster: Arc<dyn Cluster>,
+        workspace: Workspace,
+        options: EngineOptions,
+        services: Option<Arc<dyn Services>>,
+    ) -> Self {
+        SqlEngine {
+            shared: Arc::new(EngineShared::new(cluster, workspace, options, services)),
+            initial_settings: moka::sync::Cache::new(MAX_INITIAL_SETTINGS),
+        }
+    }
+
+    /// Starts the engine's background jobs, which stop when it is dropped. Requires a tokio runtime.
+    pub fn start_background_jobs(&self) {
+        self.shared.workers.get_or_init(Handle::current);
+        tokio::spawn(jobs::run(Arc::downgrade(&self.shared)));
+    }
+}
+
+#[dyn_async]
+impl Database for SqlEngine {
+    async fn connect(&self, startup: Startup) -> Result<Box<dyn Session>> {
+        if !matches!(startup.database.as_str(), "atoll" | "") {
+            return Err(Error::new(
+                ErrorKind::InvalidCatalog,
+                format!("database \"{}\" does not exist", startup.database),
+            )
+            .hint("The only database is named \"atoll\"."));
+        }
+        let catalog = self.shared.cluster.catalog();
+        let Some(role) = catalog.roles.get(&startup.user).filter(|r| r.login) else {
+            return Err(Error::new(
+                ErrorKind::InvalidAuthorization,
+                format!("role \"{}\" is not permitted to log in", startup.user),
+            ));
+        };
+        let key = (catalog.version, startup.user.clone(), startup.role.clone(), startup.settings.clone());
+        if let Some(settings) = self.initial_settings.get(&key) {
+            return Ok(Box::new(SqlSession::new(&self.shared, startup.process_id, settings, vec![])));
+        }
+        let mut settings = self.shared.default_settings(&startup.user, role.superuser);
+        let mut notices = vec![];
+        for (name, value) in &startup.settings {
+            match settings.set(name, Some(value)) {
+                // Drivers send their machine's time zone automatically, so an invalid one only causes a warning. The
+                // effective zone is reported to the client and included in every time value.
+                Err(error) if name.eq_ignore_ascii_case("timezone") => notices.push(Notice {
+                    severity: "WARNING",
+                    sqlstate: error.kind().sqlstate(),
+                    message: format!("{}: using UTC for this session", error.message()),
+                    hint: None,
+                }),
+                result => result?,
+            }
+        }
+        if let Some(role) = &startup.role {
+            settings.set_role(Some(role), catalog.is_superuser(role), false);
+        }
+        settings.save_as_defaults();
+        let settings = Arc::new(settings);
+        if notices.is_empty() {
+            self.initial_settings.insert(key, settings.clone());
+        }
+        Ok(Box::new(SqlSession::new(&self.shared, startup.process_id, settings, notices)))
+    }
+
+    fn catalog(&self) -> Arc<Catalog> {
+        self.shared.cluster.catalog()
+    }
+
+    fn credentials(&self, user: &str) -> Option<Credentials> {
+        let catalog = self.shared.cluster.catalog();
+        let role = catalog.roles.get(user).filter(|r| r.login)?;
+        // Treat the user as unknown, so that the client cannot learn whether the expired password was correct.
+        if role.password.is_some() && role.valid_until.is_some_and(|until| until <= clock::now()) {
+            return None;
+        }
+        Some(role.password.clone().map_or(Credentials::NoPassword, Credentials::Scram))
+    }
+
+    fn record_endpoint_request(&self, endpoint: RelationId, duration: Duration, failed: bool) {
+        self.shared.statement_stats.record_request(endpoint, duration, failed);
+    }
+
+    fn consumer_metrics(&self) -> Vec<ConsumerMetrics> {
+        // A former coordinator must not keep reporting its last values.
+        if self.shared.cluster.is_cluster_coordinator() {
+            self.shared.jobs.consumers.snapshot(&self.shared.cluster.catalog())
+        } else {
+            vec![]
+        }
+    }
+
+    fn has_password(&self) -> bool {
+        self.shared.cluster.catalog().has_password()
+    }
+
+    fn objects(&self, location: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>> {
+        self.shared.objects(location)
+    }
+}

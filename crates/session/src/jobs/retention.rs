@@ -1,0 +1,116 @@
+//! Deletes events that have exceeded their topic's retention, unless a consumer still needs them. Also deletes expired
+//! responses of idempotent requests.
+
+use super::internal::{Parameter, compare, finish_transaction, first_rows, run, time};
+use crate::ddl::table_name;
+use crate::session::SqlSession;
+use crate::shared::EngineShared;
+use atoll_model::{BOOTSTRAP_ROLE, Catalog, EVENT_AT, EVENT_ID, RESPONSES_TABLE, RelationId, Result, SqlType, Value};
+use atoll_query::{clock, uuids};
+use atoll_sql::syntax::build;
+use atoll_sql::syntax::tree::{Expr, ExprKind, QuantifiedSource};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between retention runs.
+pub(super) const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Approximate number of rows deleted per transaction.
+const DELETE_BATCH_ROWS: usize = 1000;
+
+/// How long the response of an idempotent request is stored, in microseconds.
+const RESPONSE_TTL_MICROS: i64 = 86_400_000_000;
+
+/// Deletes all expired rows.
+pub(super) async fn apply(engine: Arc<EngineShared>) {
+    let catalog = engine.cluster.catalog();
+    let responses_table = catalog.table(RESPONSES_TABLE).map(|table| table.id);
+    for table in catalog.topics.keys().copied().chain(responses_table) {
+        // Reread the catalog for each batch, because the retention period may change.
+        while let Some(expired) = ExpiredRows::of(&engine.cluster.catalog(), table) {
+            match expired.delete(&engine).await {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => {
+                    tracing::warn!(table = expired.table, %error, "could not delete expired rows");
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// Describes the expired rows of one table.
+struct ExpiredRows {
+    id: RelationId,
+    table: String,
+    /// The column that determines the order of deletion.
+    sort_column: (&'static str, SqlType),
+    condition: Expr,
+    parameters: Vec<Parameter>,
+}
+
+impl ExpiredRows {
+    /// Describes the expired rows of a table. Returns `None` if its rows never expire.
+    fn of(catalog: &Catalog, id: RelationId) -> Option<ExpiredRows> {
+        let table = catalog.tables.get(&id)?;
+        let Some(topic) = catalog.topics.get(&id) else {
+            return Some(ExpiredRows {
+                id,
+                table: table.name.clone(),
+                sort_column: ("answered_at", SqlType::TimestampTz(None)),
+                condition: compare("answered_at", "<", 1),
+                parameters: vec![time(clock::now() - RESPONSE_TTL_MICROS)],
+            });
+        };
+        let retention = i64::try_from(topic.retention.filter(|_| topic.broker.is_none())?)
+            .unwrap_or(i64::MAX)
+            .saturating_mul(1_000_000);
+        let cutoff = clock::now().saturating_sub(retention);
+        // Generated IDs increase with time, so filter by key. Also check the event time, because clients can supply
+        // their own IDs.
+        let mut conditions = vec![compare(EVENT_ID, "<", 1), compare(EVENT_AT, "<", 2)];
+        for consumer in catalog.consumers_of(id) {
+            for table in [consumer.definition.queue_table_name(), consumer.definition.dead_letter_table_name()] {
+                conditions.push(build::not(is_listed_in(&table)));
+            }
+        }
+        Some(ExpiredRows {
+            id,
+            table: table.name.clone(),
+            sort_column: (EVENT_ID, SqlType::Uuid),
+            condition: build::and(conditions),
+            parameters: vec![(SqlType::Uuid, Value::Text(uuids::min_for_time(cutoff))), time(cutoff)],
+        })
+    }
+
+    /// Deletes one batch. Returns true if more rows may remain.
+    async fn delete(&self, engine: &Arc<EngineShared>) -> Result<bool> {
+        // Run as the bootstrap role, because the topic and its consumers may have different owners.
+        let mut session = SqlSession::internal(engine, BOOTSTRAP_ROLE, self.id, "retention")?;
+        let result = self.delete_batch(&mut session).await;
+        finish_transaction(session, result).await
+    }
+
+    async fn delete_batch(&self, session: &mut SqlSession) -> Result<bool> {
+        let ExpiredRows { table, sort_column: (column, ty), condition, .. } = self;
+        let expired = build::select([build::column(column)], build::table(table_name(table)), Some(condition.clone()));
+        let find = first_rows(expired, &[*column], DELETE_BATCH_ROWS);
+        let mut expired_keys = run(session, find.into(), &self.parameters).await?.rows;
+        let count = expired_keys.len();
+        let Some(last) = expired_keys.pop().and_then(|mut row| row.pop()) else { return Ok(false) };
+        let mut parameters = self.parameters.clone();
+        parameters.push((ty.clone(), last));
+        let filter = build::and([condition.clone(), compare(column, "<=", parameters.len() as u32)]);
+        let delete = build::delete(table_name(table), Some(filter));
+        run(session, delete.into(), &parameters).await?;
+        Ok(count == DELETE_BATCH_ROWS)
+    }
+}
+
+/// Builds `event_id IN (SELECT event_id FROM table)`.
+fn is_listed_in(table: &str) -> Expr {
+    let ids = build::select([build::column(EVENT_ID)], build::table(table_name(table)), None);
+    let (left, operator) = (Box::new(build::column(EVENT_ID)), Box::new(build::name("=")));
+    ExprKind::Quantified { left, operator, all: false, right: QuantifiedSource::Subquery(Box::new(ids)) }.into()
+}

@@ -1,0 +1,28 @@
+//! SQL sessions: transactions, settings, prepared statements, DDL, privileges and background jobs.
+//!
+//! [`SqlEngine`] is the entry point for the listeners. Statements are parsed and bound by `atoll_sql`, and queries and
+//! changes are run by `atoll_query`.
+//!
+//! Invariant: the modules form layers, and each imports only from those before it.
+//! 1. `ddl`, `privileges` and `batch_plan` analyze statements, and perform no I/O.
+//! 2. `job_state`, `settings`, `stats` and `shared` hold state.
+//! 3. `statement` is the context in which `services` and `commands` run.
+//! 4. `session` runs statements in order, `jobs` uses internal sessions, and `engine` opens those of clients.
+
+mod batch_plan;
+mod commands;
+mod ddl;
+mod engine;
+mod job_state;
+mod jobs;
+mod privileges;
+mod services;
+mod session;
+mod settings;
+mod shared;
+mod statement;
+mod stats;
+
+pub use atoll_query::read::{Workspace, WorkspaceOptions};
+pub use engine::SqlEngine;
+pub use shared::EngineOptions;

@@ -1,0 +1,351 @@
+//! Privilege checks for DDL. Owners may change their own objects, administrators may make cluster-wide changes, and
+//! roles with CREATEROLE may manage other roles.
+//!
+//! Invariant: all catalog commands of a DDL statement are checked before the first one is applied. The match on
+//! commands is exhaustive, so a new kind of command does not compile until it has a privilege rule here.
+
+use super::{
+    AuthorizationContext, check_administrator, check_relation, insufficient_privilege, permission_denied,
+    relation_kind, roles,
+};
+use crate::ddl::{DdlStep, endpoint_name, relation_name};
+use atoll_model::{
+    BLOBS_TABLE, BOOTSTRAP_ROLE, Catalog, CatalogCommand, Grant, NamedObject, NewFragmentation, NewTable, Privileges,
+    Result, Securable, TableChange,
+};
+use atoll_query::access::Identity;
+use atoll_sql::syntax::quote_identifier;
+use atoll_sql::syntax::tree::{CreateTable, ObjectKind, ObjectName, QualifiedName, Statement, TableElement};
+
+/// Checks privileges before a DDL statement is bound.
+///
+/// This covers requirements that the bound steps do not reveal, and privileges on the relation to be changed. As in
+/// PostgreSQL, an unprivileged role gets the permission error first, so binding errors do not disclose details of the
+/// relation.
+///
+/// # Errors
+/// `InsufficientPrivilege`.
+pub(crate) fn check_before_binding(statement: &Statement, context: &AuthorizationContext, role: &str) -> Result<()> {
+    let catalog: &Catalog = context.current();
+    // Let a name that is not valid in schema `public` pass here, because the binder reports it.
+    let check_named_owner =
+        |name: &QualifiedName| relation_name(name).map_or(Ok(()), |name| check_owner(catalog, role, &name));
+    match statement {
+        // Without this check, any role could read everything that the site's credentials allow.
+        Statement::ImportForeignSchema(_) => check_administrator(catalog, role, "adopt tables of a site"),
+        Statement::AlterTable(alter) => check_named_owner(&alter.table.name),
+        Statement::AlterSequence { name, .. } => check_named_owner(name),
+        Statement::AlterConsumer { name, .. } => check_consumer_owner(catalog, role, name),
+        Statement::AlterObject(alter) => match (alter.object.kind, &alter.object.name) {
+            (ObjectKind::Table, ObjectName::Plain(name)) => check_named_owner(name),
+            (ObjectKind::Consumer, ObjectName::Plain(name)) => check_consumer_owner(catalog, role, &name.name),
+            (_, ObjectName::Endpoint(name)) => check_owner(catalog, role, &endpoint_name(name)),
+            _ => Ok(()),
+        },
+        Statement::CreateIndex(create) => check_named_owner(&create.table.name),
+        Statement::CreateTable(create) => check_like_clauses(create, context, role),
+        // Skip relations that are not tables, so that the wrong-object-type error takes precedence.
+        Statement::Truncate { tables, .. } => tables
+            .iter()
+            .filter_map(|table| relation_name(&table.name).ok())
+            .filter(|name| catalog.table(name).is_some() || catalog.fragment(name).is_some())
+            .try_for_each(|name| check_privileges(catalog, role, &name, Privileges::TRUNCATE)),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a role may read the tables whose definitions CREATE TABLE copies.
+///
+/// # Errors
+/// `InsufficientPrivilege`.
+pub(crate) fn check_like_clauses(create: &CreateTable, context: &AuthorizationContext, role: &str) -> Result<()> {
+    create.elements.iter().try_for_each(|element| match element {
+        TableElement::Like { table, .. } => {
+            relation_name(table).map_or(Ok(()), |name| check_relation(context, role, &name, Privileges::SELECT))
+        }
+        TableElement::Column(_) | TableElement::Constraint(_) => Ok(()),
+    })
+}
+
+/// Checks that the current role may execute all steps of a DDL statement.
+///
+/// # Errors
+/// `InsufficientPrivilege`, or `ObjectInUse` if a step drops the current user or the session user.
+pub(crate) fn check_steps(steps: &[DdlStep], catalog: &Catalog, identity: &Identity) -> Result<()> {
+    let role = &*identity.current_user;
+    if catalog.is_superuser(role) {
+        return commands(steps).try_for_each(|command| roles::check_not_dropping_own_role(command, identity));
+    }
+    // A table rewrite (such as ADD PRIMARY KEY) creates a new table, but is checked as a change to the old one.
+    let rewritten_table = commands(steps).find_map(|command| match command {
+        CatalogCommand::CopyAccess { relation, .. } => Some(relation.as_str()),
+        _ => None,
+    });
+    for command in commands(steps) {
+        let target = match command {
+            CatalogCommand::CreateTable(new) => Some(new.name.as_str()),
+            CatalogCommand::AlterTable { table, .. } => Some(table.as_str()),
+            _ => None,
+        };
+        if target.is_none() || target != rewritten_table {
+            roles::check_not_dropping_own_role(command, identity)?;
+            check_command(command, catalog, role)?;
+        }
+    }
+    for step in steps {
+        if let DdlStep::Restart { sequence, .. } = step {
+            check_owner(catalog, role, sequence)?;
+        }
+    }
+    Ok(())
+}
+
+fn commands(steps: &[DdlStep]) -> impl Iterator<Item = &CatalogCommand> {
+    steps.iter().filter_map(|step| match step {
+        DdlStep::Apply(command) => Some(command),
+        _ => None,
+    })
+}
+
+/// Checks that `role` may apply a catalog command. Missing objects pass the check, and the catalog reports them later.
+fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Result<()> {
+    match command {
+        // If the blob table exists, the statement's other commands check the privileges on it. Otherwise treat it as a
+        // table that the bootstrap role owns and on which nothing is granted.
+        CatalogCommand::CreateBlobs
+            if catalog.table(BLOBS_TABLE).is_some() || catalog.has_privileges_of_role(role, BOOTSTRAP_ROLE) =>
+        {
+            Ok(())
+        }
+        CatalogCommand::CreateBlobs => Err(permission_denied(catalog, BLOBS_TABLE)),
+        CatalogCommand::CreateResponseTable => check_administrator(catalog, role, "create a system table"),
+        CatalogCommand::CreateSite { .. } => check_administrator(catalog, role, "create site"),
+        CatalogCommand::AlterSite { .. } => check_administrator(catalog, role, "alter site"),
+        CatalogCommand::DropSite { .. } => check_administrator(catalog, role, "drop site"),
+        CatalogCommand::BeginMove { .. }
+        | CatalogCommand::CancelMove { .. }
+        | CatalogCommand::PromoteReplica { .. }
+        | CatalogCommand::MarkSiteStale { .. }
+        | CatalogCommand::MarkSiteDataLost { .. }
+        | CatalogCommand::RebuildReplica { .. }
+        | CatalogCommand::AcceptLoss { .. }
+        | CatalogCommand::Rejoin { .. } => check_administrator(catalog, role, "move a fragment"),
+        CatalogCommand::Repartition { .. } => check_administrator(catalog, role, "split a fragment"),
+        CatalogCommand::CreateTable(new) => check_create_table(new, catalog, role),
+        CatalogCommand::CreateFragment { table, fragment } => {
+            if fragment.adopted.is_some() {
+                check_administrator(catalog, role, "adopt a table of a site")?;
+            }
+            check_owner(catalog, role, table)
+        }
+        CatalogCommand::DropFragment { name }
+        | CatalogCommand::DropTable { name, .. }
+        | CatalogCommand::DropView { name, .. }
+        | CatalogCommand::DropSequence { name }
+        | CatalogCommand::RestartSequence { name }
+        | CatalogCommand::DropIndex { name } => check_owner(catalog, role, name),
+        CatalogCommand::Truncate { tables, restart_identity } => {
+            for table in tables {
+                check_privileges(catalog, role, table, Privileges::TRUNCATE)?;
+                if *restart_identity {
+                    owned_sequences(catalog, table).try_for_each(|sequence| check_owner(catalog, role, sequence))?;
+                }
+            }
+            Ok(())
+        }
+        CatalogCommand::AlterTable { table, change } => {
+            check_owner(catalog, role, table)?;
+            match change {
+                TableChange::AddForeignKey(key) => check_privileges(catalog, role, &key.parent, Privileges::REFERENCES),
+                TableChange::Rename(_) => check_schema_create(catalog, role),
+                TableChange::OwnSequence { sequence, .. } => check_owner(catalog, role, sequence),
+                TableChange::AddColumn(_)
+                | TableChange::AddIdentity { .. }
+                | TableChange::DropColumn { .. }
+                | TableChange::RenameColumn { .. }
+                | TableChange::SetDefault { .. }
+                | TableChange::SetNotNull { .. }
+                | TableChange::SetOnReplicaDown(_)
+                | TableChange::SetAutoSplit(_)
+                | TableChange::SetCacheTtl(_)
+                | TableChange::SetLeaderless(_)
+                | TableChange::AddCheck { .. }
+                | TableChange::DropConstraint { .. } => Ok(()),
+            }
+        }
+        CatalogCommand::CreateIndex { table, .. } => {
+            check_owner(catalog, role, table)?;
+            check_schema_create(catalog, role)
+        }
+        CatalogCommand::CreateView { name, replace, .. } => {
+            check_schema_create(catalog, role)?;
+            if *replace && catalog.view(name).is_some() { check_owner(catalog, role, name) } else { Ok(()) }
+        }
+        CatalogCommand::CreateEndpoint { definition, replace, .. } => {
+            check_schema_create(catalog, role)?;
+            if definition.shadows_built_in_route() {
+                check_administrator(catalog, role, "create an endpoint under /data or /cluster")?;
+            }
+            // An overlapping endpoint could intercept requests to another role's endpoint.
+            let others = catalog.endpoints.values().filter(|other| other.definition.overlaps(definition));
+            match others.into_iter().find(|other| !catalog.has_privileges_of_role(role, catalog.owner_of(other.id))) {
+                Some(other) if other.definition.path != definition.path || *replace => {
+                    Err(insufficient_privilege(format!(
+                        "must be owner of endpoint {}, which matches some of the same requests",
+                        other.definition.name()
+                    )))
+                }
+                _ => Ok(()),
+            }
+        }
+        CatalogCommand::DropEndpoint { name } => check_owner(catalog, role, name),
+        // The topic would be read and written with the site's credentials.
+        CatalogCommand::CreateTopic { broker: Some(_), .. } if !catalog.is_superuser(role) => {
+            Err(insufficient_privilege("must be superuser to create a topic on a broker"))
+        }
+        CatalogCommand::CreateTopic { table, .. } | CatalogCommand::CreateMaterialized { table, .. } => {
+            check_create_table(table, catalog, role)
+        }
+        CatalogCommand::SetRetention { topic: name, .. }
+        | CatalogCommand::SetUnknownFields { topic: name, .. }
+        | CatalogCommand::Refresh { name, .. }
+        | CatalogCommand::SetRefresh { name, .. } => check_owner(catalog, role, name),
+        CatalogCommand::CreateConsumer { definition, .. } => {
+            check_schema_create(catalog, role)?;
+            // Require REFERENCES, because every later write to the topic also writes to the consumer's queue table.
+            check_privileges(catalog, role, &definition.topic, Privileges::SELECT.union(Privileges::REFERENCES))?;
+            check_consumer_owner(catalog, role, &definition.name)
+        }
+        CatalogCommand::DropConsumer { name } => check_consumer_owner(catalog, role, name),
+        CatalogCommand::CreateSequence(_) => check_schema_create(catalog, role),
+        CatalogCommand::Comment { relation, .. } => check_owner(catalog, role, relation),
+        CatalogCommand::CreateRole { name, attributes } => roles::check_create_role(name, attributes, catalog, role),
+        CatalogCommand::AlterRole { name, attributes } => roles::check_alter_role(name, attributes, catalog, role),
+        CatalogCommand::DropRole { name } => roles::check_drop_role(name, catalog, role),
+        CatalogCommand::GrantRole { role: granted, .. } | CatalogCommand::RevokeRole { role: granted, .. } => {
+            roles::check_grant_membership(granted, catalog, role)
+        }
+        CatalogCommand::SetOwner { relation, owner } => {
+            check_owner(catalog, role, relation)?;
+            if !catalog.roles.contains_key(owner) {
+                return Ok(());
+            }
+            if !catalog.is_member(role, owner) {
+                return Err(insufficient_privilege(format!("must be member of role \"{owner}\"")));
+            }
+            check_schema_create(catalog, owner)
+        }
+        // Adding a primary key creates an index, so `CopyAccess` also requires CREATE on the schema.
+        CatalogCommand::ReplaceTable { from, .. } => check_owner(catalog, role, from),
+        CatalogCommand::CopyAccess { relation: _, from } => {
+            check_owner(catalog, role, from)?;
+            check_schema_create(catalog, role)
+        }
+        CatalogCommand::ReassignOwned { from, to } => {
+            for other in [from, to] {
+                if !catalog.has_privileges_of_role(role, other) {
+                    return Err(insufficient_privilege("permission denied to reassign objects"));
+                }
+            }
+            Ok(())
+        }
+        CatalogCommand::RevokeAll { role: target } => {
+            if catalog.has_privileges_of_role(role, target) {
+                Ok(())
+            } else {
+                Err(insufficient_privilege("permission denied to drop objects"))
+            }
+        }
+        CatalogCommand::Grant(grant) | CatalogCommand::Revoke { from: grant, .. } => {
+            check_grantor(grant, catalog, role)
+        }
+    }
+}
+
+/// Checks that `role` may grant the privileges as the grantor that `grant` records.
+fn check_grantor(grant: &Grant, catalog: &Catalog, role: &str) -> Result<()> {
+    let object = match grant.relation.as_deref() {
+        None => Securable::Schema,
+        Some(name) => match catalog.secured_relation(name) {
+            Some(id) => Securable::Relation(id),
+            None => return Ok(()),
+        },
+    };
+    let (grantor, grantable) = catalog.grantor_for(role, object, grant.privileges);
+    if grantor == grant.grantor && grantable.contains(grant.privileges) {
+        return Ok(());
+    }
+    Err(match grant.relation.as_deref() {
+        Some(name) => permission_denied(catalog, name),
+        None => insufficient_privilege("permission denied for schema public"),
+    })
+}
+
+fn check_create_table(new: &NewTable, catalog: &Catalog, role: &str) -> Result<()> {
+    check_schema_create(catalog, role)?;
+    if new.adopted.is_some() {
+        check_administrator(catalog, role, "adopt a table of a site")?;
+    }
+    let derived = match &new.fragmentation {
+        NewFragmentation::Derived { parent, .. } => Some(parent),
+        NewFragmentation::Default
+        | NewFragmentation::Replicated
+        | NewFragmentation::List(_)
+        | NewFragmentation::Range(_)
+        | NewFragmentation::Hash(_) => None,
+    };
+    // Co-location constrains the parent table as a foreign key does, so it also requires REFERENCES.
+    let parents = new.foreign_keys.iter().map(|key| &key.parent).chain(derived);
+    parents
+        .filter(|parent| **parent != new.name)
+        .try_for_each(|parent| check_privileges(catalog, role, parent, Privileges::REFERENCES))
+}
+
+/// Checks that `role` has the CREATE privilege on schema `public`.
+fn check_schema_create(catalog: &Catalog, role: &str) -> Result<()> {
+    if catalog.privileges_of(role, Securable::Schema).contains(Privileges::CREATE) {
+        return Ok(());
+    }
+    Err(insufficient_privilege("permission denied for schema public")
+        .hint(format!("A superuser can run GRANT CREATE ON SCHEMA public TO {}.", quote_identifier(role))))
+}
+
+fn check_privileges(catalog: &Catalog, role: &str, relation: &str, required: Privileges) -> Result<()> {
+    match catalog.secured_relation(relation) {
+        Some(id) if !catalog.privileges_of(role, Securable::Relation(id)).contains(required) => {
+            Err(permission_denied(catalog, relation))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that `role` has the privileges of the relation's owner. An index or fragment has the owner of its table.
+fn check_owner(catalog: &Catalog, role: &str, relation: &str) -> Result<()> {
+    match catalog.secured_relation(relation) {
+        Some(id) if !catalog.has_privileges_of_role(role, catalog.owner_of(id)) => {
+            Err(insufficient_privilege(format!("must be owner of {} {relation}", relation_kind(catalog, relation)))
+                .table(relation))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that `role` has the privileges of the consumer's owner, if the consumer exists.
+fn check_consumer_owner(catalog: &Catalog, role: &str, name: &str) -> Result<()> {
+    match catalog.consumer(name) {
+        Some(consumer) if !catalog.has_privileges_of_role(role, catalog.owner_of(consumer.queue_table)) => {
+            Err(insufficient_privilege(format!("must be owner of consumer {name}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn owned_sequences<'c>(catalog: &'c Catalog, table: &str) -> impl Iterator<Item = &'c str> {
+    let table = match catalog.names.get(table) {
+        Some(NamedObject::Table(id)) => Some(*id),
+        _ => None,
+    };
+    let is_owned_by_table =
+        move |s: &&std::sync::Arc<atoll_model::Sequence>| s.owned_by.is_some_and(|(t, _)| Some(t) == table);
+    catalog.sequences.values().filter(is_owned_by_table).map(|s| s.name.as_str())
+}

@@ -1,0 +1,148 @@
+//! Authorization: the single place where every statement is checked against the privileges in the catalog.
+//!
+//! The rules and messages are PostgreSQL's. Invariants:
+//!
+//! - A statement, prepared or not, is checked at execution time as the session's current role.
+//! - Names are resolved in the transaction's catalog, but privileges come from the latest catalog, however old the
+//!   transaction is ([`AuthorizationContext`]).
+//! - The relations that a view reads are checked as the view's owner.
+//! - DDL is checked per catalog command ([`definitions`]), so no statement can bypass the check.
+//!
+//! For a superuser the check costs three pointer comparisons ([`SuperuserCache`]), provided that every view's owner is
+//! also a superuser. For other roles, each check after the first costs three more comparisons
+//! ([`PrivilegeCheckCache`]).
+
+mod definitions;
+mod relations;
+mod roles;
+
+pub(crate) use definitions::{check_before_binding, check_like_clauses, check_steps};
+pub(crate) use relations::{check_accesses, check_lock, check_relation, check_sequence_access};
+
+use atoll_model::{Catalog, Error, ErrorKind, NamedObject, Privileges, RelationId, Result, Securable};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// The two catalogs of a privilege check. As in PostgreSQL, privileges come from the latest catalog, not the
+/// transaction's snapshot. Otherwise an open transaction would keep a revoked privilege.
+#[derive(Clone)]
+pub(crate) struct AuthorizationContext {
+    /// The transaction's catalog, used to resolve names.
+    snapshot: Arc<Catalog>,
+    /// The source of roles, owners and privileges: the latest catalog, or the transaction's own if it has changed the
+    /// catalog.
+    current: Arc<Catalog>,
+}
+
+impl AuthorizationContext {
+    /// Creates the context from the transaction's catalog and the latest committed one.
+    pub(crate) fn new(snapshot: Arc<Catalog>, latest: Arc<Catalog>) -> Self {
+        // The transaction's catalog is newer only if the transaction has changed it. The transaction then holds the
+        // catalog lock, so no newer catalog can be committed.
+        let current = if latest.version < snapshot.version { snapshot.clone() } else { latest };
+        AuthorizationContext { snapshot, current }
+    }
+
+    /// Returns the catalog that defines the current roles.
+    pub(crate) fn current(&self) -> &Arc<Catalog> {
+        &self.current
+    }
+
+    /// Returns the catalog that defines a relation's owner and privileges. If the relation has since been dropped, they
+    /// can no longer change, so the transaction's catalog is used.
+    fn catalog_for(&self, relation: RelationId) -> &Catalog {
+        if self.current.has_relation(relation) { &self.current } else { &self.snapshot }
+    }
+
+    fn privileges_of(&self, role: &str, relation: RelationId) -> Privileges {
+        self.catalog_for(relation).privileges_of(role, Securable::Relation(relation))
+    }
+
+    fn is_same(&self, other: &AuthorizationContext) -> bool {
+        Arc::ptr_eq(&self.snapshot, &other.snapshot) && Arc::ptr_eq(&self.current, &other.current)
+    }
+}
+
+/// Caches whether privilege checks can be skipped for a role in one context. Checks can be skipped if the role and all
+/// view owners are superusers. Owners matter because even a superuser's query fails if a view's owner cannot read the
+/// view's tables.
+#[derive(Default)]
+pub(crate) struct SuperuserCache(Option<(AuthorizationContext, Arc<str>, bool)>);
+
+impl SuperuserCache {
+    /// Returns true if the role may run any statement.
+    pub(crate) fn skips_checks(&mut self, context: &AuthorizationContext, role: &Arc<str>) -> bool {
+        if let Some((cached, cached_role, skips_checks)) = &self.0
+            && cached.is_same(context)
+            && Arc::ptr_eq(cached_role, role)
+        {
+            return *skips_checks;
+        }
+        let is_superuser = |role: &str| context.current.is_superuser(role);
+        let owners = || context.snapshot.views.keys().all(|id| is_superuser(context.catalog_for(*id).owner_of(*id)));
+        let skips_checks = is_superuser(role) && owners();
+        self.0 = Some((context.clone(), role.clone(), skips_checks));
+        skips_checks
+    }
+}
+
+/// The context and role for which a bound statement last passed its privilege check.
+#[derive(Default)]
+pub(crate) struct PrivilegeCheckCache(Mutex<Option<(AuthorizationContext, Arc<str>)>>);
+
+impl PrivilegeCheckCache {
+    /// Runs a statement's check, unless it has already passed for this context and role.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`.
+    pub(crate) fn check(
+        &self,
+        context: &AuthorizationContext,
+        role: &Arc<str>,
+        check: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let cached = |(f, r): &(AuthorizationContext, Arc<str>)| f.is_same(context) && r == role;
+        if self.0.lock().as_ref().is_some_and(cached) {
+            return Ok(());
+        }
+        check()?;
+        *self.0.lock() = Some((context.clone(), role.clone()));
+        Ok(())
+    }
+}
+
+/// Returns PostgreSQL's name for the kind of a relation, for use in messages.
+fn relation_kind(catalog: &Catalog, relation: &str) -> &'static str {
+    match catalog.names.get(relation) {
+        Some(NamedObject::View(_)) => "view",
+        Some(NamedObject::Sequence(_)) => "sequence",
+        Some(NamedObject::Index(_)) => "index",
+        Some(NamedObject::Endpoint(_)) => "endpoint",
+        _ => "table",
+    }
+}
+
+/// Builds an error such as `permission denied for table t`.
+fn permission_denied(catalog: &Catalog, relation: &str) -> Error {
+    insufficient_privilege(format!("permission denied for {} {relation}", relation_kind(catalog, relation)))
+        .table(relation)
+}
+
+fn insufficient_privilege(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InsufficientPrivilege, message.into())
+}
+
+/// Checks that a role may perform cluster administration.
+///
+/// # Errors
+/// `InsufficientPrivilege`.
+pub(crate) fn check_administrator(catalog: &Catalog, role: &str, action: &str) -> Result<()> {
+    if catalog.is_administrator(role) {
+        return Ok(());
+    }
+    Err(insufficient_privilege(format!("permission denied to {action}"))
+        .hint(format!("Only superusers and members of role {} may perform this operation.", atoll_model::ADMIN_ROLE)))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,100 @@
+//! Privilege checks for reading, changing and locking relations.
+//!
+//! Invariant: a fragment has the privileges of its table, and the events that a consumer receives have those of their
+//! topic. Only the computed system tables need no privilege, because they hide what the role may not see.
+
+use super::{AuthorizationContext, permission_denied};
+use atoll_model::{Privileges, RelationId, Result, Sequence};
+use atoll_query::schema::{Definitions, Source};
+use atoll_sql::algebra::{self, TableAccess};
+use atoll_sql::syntax::tree::TableLockMode;
+
+/// Checks that a role may read and change everything that a plan accesses. The plan must have been bound against
+/// `definitions`.
+///
+/// # Errors
+/// `InsufficientPrivilege`.
+pub(crate) fn check_accesses(
+    accesses: &[TableAccess],
+    definitions: &Definitions,
+    context: &AuthorizationContext,
+    role: &str,
+) -> Result<()> {
+    for access in accesses {
+        let Some((relation, name)) = secured_relation(&access.table, definitions)? else { continue };
+        let view = access.view.as_ref().map(|view| RelationId(view.oid));
+        let role = view.map_or(role, |view| context.catalog_for(view).owner_of(view));
+        if !context.privileges_of(role, relation).contains(required_privileges(access)) {
+            return Err(permission_denied(&context.snapshot, &name));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the relation whose privileges apply to `table`, and the name to report.
+fn secured_relation(table: &algebra::Table, definitions: &Definitions) -> Result<Option<(RelationId, String)>> {
+    let with_name = |relation| (relation, table.name.to_string());
+    if table.view.is_some() {
+        return Ok(Some(with_name(RelationId(table.oid))));
+    }
+    Ok(match definitions.source(table)? {
+        Source::Table(stored) | Source::Broker(stored) => Some((stored.id, stored.name.clone())),
+        Source::Fragment(stored, _) => Some(with_name(stored.id)),
+        Source::Input => definitions.catalog().secured_relation(&table.name).map(with_name),
+        Source::System(_) => None,
+    })
+}
+
+pub(super) fn required_privileges(access: &TableAccess) -> Privileges {
+    let uses = [
+        (access.select.is_some(), Privileges::SELECT),
+        (access.insert.is_some(), Privileges::INSERT),
+        (access.update.is_some(), Privileges::UPDATE),
+        (access.delete, Privileges::DELETE),
+    ];
+    uses.into_iter().filter(|(is_used, _)| *is_used).fold(Privileges::NONE, |all, (_, privilege)| all.union(privilege))
+}
+
+/// Checks that a role has at least one of the privileges `any_of` on the named relation, if that exists. The tables
+/// that a view reads are not checked.
+///
+/// # Errors
+/// `InsufficientPrivilege`.
+pub(crate) fn check_relation(context: &AuthorizationContext, role: &str, name: &str, any_of: Privileges) -> Result<()> {
+    match context.snapshot.secured_relation(name) {
+        Some(relation) if context.privileges_of(role, relation).intersection(any_of).is_empty() => {
+            Err(permission_denied(&context.snapshot, name))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks LOCK TABLE. Each mode requires the privilege for a statement that takes such a lock.
+///
+/// # Errors
+/// `InsufficientPrivilege`.
+pub(crate) fn check_lock(context: &AuthorizationContext, role: &str, name: &str, mode: TableLockMode) -> Result<()> {
+    let changes = Privileges::UPDATE.union(Privileges::DELETE).union(Privileges::TRUNCATE);
+    let any_of = match mode {
+        TableLockMode::AccessShare => changes.union(Privileges::INSERT).union(Privileges::SELECT),
+        TableLockMode::RowShare | TableLockMode::RowExclusive => changes.union(Privileges::INSERT),
+        _ => changes,
+    };
+    check_relation(context, role, name, any_of)
+}
+
+/// Checks that a role has at least one of the privileges `any_of` on a sequence.
+///
+/// # Errors
+/// `InsufficientPrivilege`.
+pub(crate) fn check_sequence_access(
+    context: &AuthorizationContext,
+    role: &str,
+    sequence: &Sequence,
+    any_of: Privileges,
+) -> Result<()> {
+    if context.privileges_of(role, sequence.id).intersection(any_of).is_empty() {
+        return Err(permission_denied(context.catalog_for(sequence.id), &sequence.name));
+    }
+    Ok(())
+}

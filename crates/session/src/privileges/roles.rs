@@ -1,0 +1,94 @@
+//! Privilege checks for creating, altering and dropping roles, and for granting membership in them.
+//!
+//! Invariant: CREATEROLE never suffices to gain the privileges of a superuser or a cluster administrator.
+
+use super::insufficient_privilege;
+use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Result, RoleChange};
+use atoll_query::access::Identity;
+
+/// Rejects dropping the current user or the session user.
+pub(super) fn check_not_dropping_own_role(command: &CatalogCommand, identity: &Identity) -> Result<()> {
+    let CatalogCommand::DropRole { name } = command else { return Ok(()) };
+    let in_use =
+        |user_kind: &str| Err(Error::new(ErrorKind::ObjectInUse, format!("{user_kind} user cannot be dropped")));
+    match name.as_str() {
+        name if name == &*identity.current_user => in_use("current"),
+        name if name == &*identity.session_user => in_use("session"),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn check_create_role(name: &str, attributes: &RoleChange, catalog: &Catalog, role: &str) -> Result<()> {
+    check_create_role_attribute(catalog, role, "create role")?;
+    if attributes.superuser == Some(true) {
+        return Err(insufficient_privilege("must be superuser to create superusers"));
+    }
+    if name == atoll_model::ADMIN_ROLE {
+        return Err(insufficient_privilege(format!("must be superuser to create role \"{name}\"")));
+    }
+    Ok(())
+}
+
+pub(super) fn check_drop_role(name: &str, catalog: &Catalog, role: &str) -> Result<()> {
+    check_create_role_attribute(catalog, role, "drop role")?;
+    if catalog.is_superuser(name) {
+        return Err(insufficient_privilege("must be superuser to drop superusers"));
+    }
+    if catalog.may_become_administrator(name) {
+        return Err(superuser_required("drop", name));
+    }
+    Ok(())
+}
+
+fn check_create_role_attribute(catalog: &Catalog, role: &str, action: &str) -> Result<()> {
+    if catalog.is_superuser(role) || catalog.roles.get(role).is_some_and(|r| r.create_role) {
+        return Ok(());
+    }
+    Err(insufficient_privilege(format!("permission denied to {action}"))
+        .hint("The role must have the CREATEROLE attribute."))
+}
+
+pub(super) fn check_alter_role(name: &str, attributes: &RoleChange, catalog: &Catalog, role: &str) -> Result<()> {
+    let changes_only_own_password =
+        name == role && *attributes == RoleChange { password: attributes.password.clone(), ..RoleChange::default() };
+    if changes_only_own_password || catalog.is_superuser(role) {
+        return Ok(());
+    }
+    if !catalog.roles.contains_key(name) {
+        return Ok(());
+    }
+    if catalog.is_superuser(name) || attributes.superuser.is_some() {
+        return Err(insufficient_privilege("must be superuser to alter superuser roles or change superuser attribute"));
+    }
+    if catalog.may_become_administrator(name) {
+        return Err(superuser_required("alter", name));
+    }
+    if catalog.roles.get(role).is_some_and(|r| r.create_role) {
+        return Ok(());
+    }
+    Err(insufficient_privilege("permission denied")
+        .hint("The role must have the CREATEROLE attribute. Any role can change its own password."))
+}
+
+/// Returns the error for a target role that CREATEROLE is not sufficient to manage. This is stricter than PostgreSQL
+/// 15, where CREATEROLE can alter and grant members of superuser roles, and so escalate to superuser.
+fn superuser_required(action: &str, role: &str) -> Error {
+    insufficient_privilege(format!("must be superuser to {action} role \"{role}\"")).detail(format!(
+        "The role is {0}, a member of that role, or a member of a superuser role.",
+        atoll_model::ADMIN_ROLE
+    ))
+}
+
+/// Checks that `role` may grant or revoke membership in `granted`. CREATEROLE is sufficient unless `granted` can
+/// administer the cluster, which requires ADMIN OPTION or a superuser.
+pub(super) fn check_grant_membership(granted: &str, catalog: &Catalog, role: &str) -> Result<()> {
+    if catalog.is_superuser(granted) && !catalog.is_superuser(role) {
+        return Err(insufficient_privilege("must be superuser to alter superusers"));
+    }
+    let may_manage =
+        catalog.roles.get(role).is_some_and(|r| r.create_role) && !catalog.may_become_administrator(granted);
+    if may_manage || !catalog.roles.contains_key(granted) || catalog.can_grant_membership(role, granted) {
+        return Ok(());
+    }
+    Err(insufficient_privilege(format!("must have admin option on role \"{granted}\"")))
+}

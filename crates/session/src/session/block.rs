@@ -1,0 +1,255 @@
+//! A session's transaction, together with the settings and advisory locks whose lifetime depends on it.
+//!
+//! Invariant: a rollback restores the settings of the point that it returns to.
+
+use super::transaction::{self, CurrentTransaction};
+use crate::privileges::AuthorizationContext;
+use crate::services::idempotency::Transactions;
+use crate::settings::Settings;
+use crate::shared::{ActivityHandle, EngineShared};
+use crate::statement::{SessionState, SessionView, StatementContext};
+use atoll_model::{Catalog, Error, ErrorKind, Result, Row};
+use atoll_ports::cluster::Transaction;
+use atoll_ports::site::{BranchOptions, Isolation};
+use atoll_query::access::Identity;
+use atoll_query::broker::OutgoingEvents;
+use atoll_sql::syntax::tree::{Statement, TransactionControl};
+use std::sync::Arc;
+
+/// The transaction and the settings of a session.
+pub(super) struct TransactionBlock {
+    pub(super) state: Arc<SessionState>,
+    pub(super) current: CurrentTransaction,
+    pub(super) activity: ActivityHandle,
+    /// True if several statements arrived in one query string, and so form an implicit transaction block.
+    pub(super) is_implicit: bool,
+    /// The options of the transaction block, if BEGIN or SET TRANSACTION has chosen them.
+    options: Option<BranchOptions>,
+    settings: Arc<Settings>,
+    /// The settings at the start of the transaction, which are restored on rollback.
+    settings_at_begin: Option<Arc<Settings>>,
+}
+
+impl TransactionBlock {
+    pub(super) fn new(state: SessionState, settings: Arc<Settings>) -> Self {
+        TransactionBlock {
+            activity: state.shared.sessions.register(state.process_id, &settings, &state.canceller),
+            state: Arc::new(state),
+            current: CurrentTransaction::default(),
+            is_implicit: false,
+            options: None,
+            settings,
+            settings_at_begin: None,
+        }
+    }
+
+    pub(super) fn shared(&self) -> &Arc<EngineShared> {
+        &self.state.shared
+    }
+
+    pub(super) fn settings(&self) -> &Arc<Settings> {
+        &self.settings
+    }
+
+    /// Returns the settings for a change. This copies them if they are shared.
+    pub(super) fn settings_mut(&mut self) -> &mut Settings {
+        Arc::make_mut(&mut self.settings)
+    }
+
+    /// Makes a rollback undo the changes to the settings that follow.
+    pub(super) fn save_settings(&mut self) {
+        self.settings_at_begin.get_or_insert_with(|| self.settings.clone());
+    }
+
+    /// Applies the changes that earlier statements made through `set_config`.
+    pub(super) fn apply_pending_settings(&mut self) {
+        let pending = std::mem::take(&mut *self.state.pending_settings.lock());
+        for (name, value, local) in pending {
+            self.save_settings();
+            let settings = self.settings_mut();
+            let set =
+                if local { settings.set_local(&name, value.as_deref()) } else { settings.set(&name, value.as_deref()) };
+            if let Err(error) = set {
+                tracing::error!(%error, name, "could not apply a previously validated setting");
+            }
+        }
+    }
+
+    /// Applies the changes of `atoll.session_clock` to the session's clock.
+    pub(super) fn apply_clock_changes(&mut self) {
+        if !self.settings.clock.is_empty() {
+            std::mem::take(&mut self.settings_mut().clock).apply(&self.state.clock, &*self.shared().cluster);
+        }
+    }
+
+    pub(super) fn identity(&self) -> &Identity {
+        self.settings.identity()
+    }
+
+    /// Returns the catalog that the next statement is expected to see. In READ COMMITTED, that includes the DDL that
+    /// other sessions have committed since the last statement.
+    pub(super) fn catalog(&self) -> Arc<Catalog> {
+        let latest = self.shared().cluster.catalog();
+        let Some(txn) = self.current.txn() else { return latest };
+        let own = txn.catalog();
+        if own.version < latest.version && txn.options().isolation == Isolation::ReadCommitted { latest } else { own }
+    }
+
+    /// Returns the authorization context for a transaction that sees `catalog`.
+    pub(super) fn authorization(&self, catalog: Arc<Catalog>) -> AuthorizationContext {
+        AuthorizationContext::new(catalog, self.shared().cluster.catalog())
+    }
+
+    /// Returns true if the transaction outlasts the statement: after BEGIN, or in a query string with several
+    /// statements.
+    pub(super) fn is_open(&self) -> bool {
+        self.is_implicit || self.current.is_explicit()
+    }
+
+    /// Returns true if a block is open. Otherwise warns the client that `command` has no effect.
+    pub(super) fn is_open_or_warn(&self, command: &str) -> bool {
+        if !self.is_open() {
+            self.state.notice("WARNING", "25P01", transaction::outside_block(command).message());
+        }
+        self.is_open()
+    }
+
+    /// Rejects everything but COMMIT and ROLLBACK in a failed transaction.
+    pub(super) fn check_allows(&self, statement: &Statement) -> Result<()> {
+        use TransactionControl::{Commit, Rollback, RollbackTo};
+        let ends_failure = matches!(statement, Statement::Transaction(Commit { .. } | Rollback { .. } | RollbackTo(_)));
+        if self.current.is_failed() && !ends_failure { Err(transaction::failed()) } else { Ok(()) }
+    }
+
+    /// Returns the options of the block, or else those of a new transaction.
+    pub(super) fn options(&self) -> BranchOptions {
+        self.options.unwrap_or_else(|| self.settings.transaction_options())
+    }
+
+    /// Changes the options of a block that has not run a statement yet.
+    pub(super) fn set_options(&mut self, options: BranchOptions) -> Result<()> {
+        let before = self.options();
+        let setting = if options.read_consistency != before.read_consistency {
+            "atoll.read_consistency"
+        } else if (options.isolation, options.read_only) != (before.isolation, before.read_only) {
+            "TRANSACTION ISOLATION LEVEL"
+        } else {
+            return Ok(());
+        };
+        let reject = |rule| Err(Error::new(ErrorKind::ActiveTransaction, format!("SET {setting} {rule}")));
+        if self.current.is_used() {
+            return reject("must be called before any query");
+        }
+        if self.current.savepoints() > 0 {
+            return reject("must not be called in a subtransaction");
+        }
+        self.options = Some(options);
+        // An implicit block has no transaction before its first query.
+        if self.current.is_explicit() {
+            self.current.rollback();
+            self.begin(options);
+        }
+        Ok(())
+    }
+
+    /// Returns the transaction for the next statement, beginning one if necessary.
+    pub(super) fn transaction(&mut self) -> Result<Arc<dyn Transaction>> {
+        self.apply_clock_changes();
+        let options = self.options();
+        let txn = self.current.get_or_begin(|| self.state.shared.cluster.begin(options))?;
+        txn.attach_session(&self.state.clock, self.settings.request_id());
+        self.activity.set_transaction(txn.id());
+        Ok(txn.clone())
+    }
+
+    /// Returns the context of a statement. `cursors` has the rows of `pg_cursors`.
+    pub(super) fn context(&self, txn: Arc<dyn Transaction>, cursors: Vec<Row>) -> StatementContext {
+        StatementContext::new(SessionView {
+            session: self.state.clone(),
+            settings: self.settings.clone(),
+            txn,
+            transaction_start: self.current.start_time(),
+            savepoints: self.current.savepoints(),
+            cursors,
+        })
+    }
+
+    /// Opens a transaction block, or converts an implicit transaction into one.
+    pub(super) fn begin(&mut self, options: BranchOptions) {
+        self.save_settings();
+        self.options = Some(options);
+        self.current.begin_block(|| self.state.shared.cluster.begin(options));
+    }
+
+    /// Commits or rolls back the transaction. Returns true if it has committed, which a failed one does not.
+    pub(super) async fn end(&mut self, commit: bool) -> Result<bool> {
+        self.apply_pending_settings();
+        let committed = if commit {
+            self.commit().await
+        } else {
+            self.current.rollback();
+            Ok(false)
+        };
+        self.options = None;
+        if let Some(before) = self.settings_at_begin.take()
+            && !matches!(committed, Ok(true))
+        {
+            self.settings_mut().restore(&before);
+        }
+        if self.settings.has_local() {
+            self.settings_mut().end_local();
+        }
+        self.state.advisory.end_transaction().await;
+        committed
+    }
+
+    async fn commit(&mut self) -> Result<bool> {
+        let Some(txn) = self.current.txn() else { return Ok(true) };
+        if !self.current.is_failed()
+            && let Some(outgoing) = OutgoingEvents::take_from(&**txn)
+        {
+            // The transaction only sends events to a broker and has no other writes, so there is nothing to commit.
+            // Roll it back instead, because a commit could fail.
+            self.current.rollback();
+            return Box::pin(self.shared().external.send(outgoing?)).await.map(|()| true);
+        }
+        let (has_events, reports_write) = (txn.has_events(), self.settings.reports_writes() && txn.has_writes());
+        if !self.current.commit().await? {
+            return Ok(false);
+        }
+        if reports_write && let Some(achieved) = self.state.clock.ack_count() {
+            self.state.notice("NOTICE", "00000", format!("written to replicas: {achieved}"));
+        }
+        if has_events {
+            self.shared().jobs.wake();
+        }
+        Ok(true)
+    }
+
+    pub(super) fn savepoint(&mut self, name: &str) -> Result<()> {
+        self.current.savepoint(name.to_owned(), self.settings.clone())
+    }
+
+    /// Rolls back to a savepoint, and returns its index.
+    pub(super) async fn rollback_to(&mut self, name: &str) -> Result<usize> {
+        let (index, settings) = self.current.rollback_to(name)?;
+        self.state.pending_settings.lock().clear();
+        self.settings_mut().restore(&settings);
+        self.state.advisory.rollback_to_savepoint(index).await;
+        Ok(index)
+    }
+}
+
+impl Transactions for TransactionBlock {
+    fn current(&mut self) -> Result<Arc<dyn Transaction>> {
+        self.transaction()
+    }
+
+    async fn commit_current(&mut self) -> Result<()> {
+        self.current.commit().await.map(drop)
+    }
+
+    fn rollback_current(&mut self) {
+        self.current.rollback();
+    }
+}

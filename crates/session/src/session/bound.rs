@@ -1,0 +1,107 @@
+//! The engine's forms of a statement, which the listeners hold as opaque values in `Parsed` and [`Prepared`].
+//!
+//! Invariant: a bound statement can be shared by sessions, so it holds no session state.
+
+use super::caching::CachePolicy;
+use crate::privileges::PrivilegeCheckCache;
+use crate::stats::StatsSlot;
+use atoll_model::{Catalog, Error, Result, SqlType, Value};
+use atoll_ports::session::Prepared;
+use atoll_query::access::Identity;
+use atoll_query::row::RowPlan;
+use atoll_sql::syntax::tree::Statement;
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock, Weak};
+
+/// A parsed statement.
+pub(super) struct Syntax {
+    pub(super) statement: Statement,
+    /// The query string to which the positions in the tree refer.
+    pub(super) text: Arc<str>,
+}
+
+impl Syntax {
+    /// Returns true for a query or a change.
+    pub(super) fn is_dml(&self) -> bool {
+        matches!(self.statement, Statement::Dml(_) | Statement::ShowCreate(_))
+    }
+}
+
+/// A bound statement.
+pub(super) struct Bound {
+    pub(super) syntax: Arc<Syntax>,
+    /// The plan of a query or a change, or of the one within EXPLAIN, DECLARE, COPY or CREATE TABLE AS.
+    pub(super) plan: Option<Arc<RowPlan>>,
+    /// The identity that the statement was bound for.
+    pub(super) identity: Identity,
+    pub(super) privilege_check: PrivilegeCheckCache,
+    pub(super) stats: StatsSlot,
+    pub(super) cache_policy: OnceLock<Option<CachePolicy>>,
+    /// The result of the last rebinding, as long as the plan cache holds it.
+    replacement: Mutex<Weak<Bound>>,
+}
+
+/// A statement that runs as its template with these parameters.
+pub(super) struct Instance {
+    pub(super) of: Arc<Prepared>,
+    pub(super) constants: Vec<Value>,
+}
+
+impl Bound {
+    pub(super) fn new(syntax: Arc<Syntax>, plan: Option<Arc<RowPlan>>, identity: Identity) -> Bound {
+        Bound {
+            syntax,
+            plan,
+            identity,
+            privilege_check: PrivilegeCheckCache::default(),
+            stats: StatsSlot::default(),
+            cache_policy: OnceLock::new(),
+            replacement: Mutex::default(),
+        }
+    }
+
+    /// Returns the plan if the statement is a query or a change.
+    pub(super) fn dml_plan(&self) -> Option<&Arc<RowPlan>> {
+        self.plan.as_ref().filter(|_| self.syntax.is_dml())
+    }
+
+    pub(super) fn is_valid_for(&self, catalog: &Arc<Catalog>, identity: &Identity) -> bool {
+        self.plan.as_ref().is_none_or(|plan| plan.is_valid_for(catalog, identity))
+    }
+
+    /// Returns the result of the last rebinding, if it is valid for this catalog and identity.
+    pub(super) fn replacement(&self, catalog: &Arc<Catalog>, identity: &Identity) -> Option<Arc<Bound>> {
+        self.replacement.lock().upgrade().filter(|bound| bound.is_valid_for(catalog, identity))
+    }
+
+    pub(super) fn set_replacement(&self, bound: &Arc<Bound>) {
+        *self.replacement.lock() = Arc::downgrade(bound);
+    }
+}
+
+/// A prepared statement with the values of its parameters.
+#[derive(Clone, Copy)]
+pub(super) struct Portal<'a> {
+    pub(super) prepared: &'a Prepared,
+    pub(super) bound: &'a Bound,
+    pub(super) values: &'a [Value],
+    /// The types of `values`.
+    pub(super) types: &'a [SqlType],
+}
+
+impl<'a> Portal<'a> {
+    /// Combines a statement with its parameters. An [`Instance`] becomes its template and its constants.
+    pub(super) fn new(prepared: &'a Prepared, values: &'a [Value]) -> Result<Self> {
+        let (prepared, values) = match prepared.plan.downcast_ref::<Instance>() {
+            Some(instance) => (&*instance.of, &*instance.constants),
+            None => (prepared, values),
+        };
+        let bound = prepared.plan.downcast_ref().ok_or_else(foreign_statement)?;
+        Ok(Portal { prepared, bound, values, types: &prepared.param_types })
+    }
+}
+
+/// Returns the error for an opaque value of an unknown type.
+pub(super) fn foreign_statement() -> Error {
+    Error::internal("statement belongs to a different engine")
+}

@@ -1,0 +1,78 @@
+//! Decides whether a query uses the result cache, and under which key.
+//!
+//! Invariant: only a query whose result depends on nothing but its key and its tables is cached.
+
+use super::block::TransactionBlock;
+use super::bound::Portal;
+use crate::shared::{CacheLookup, ResultKey};
+use atoll_model::{Catalog, Result, SiteEngine, Value};
+use atoll_ports::cluster::Transaction;
+use atoll_ports::site::{Isolation, ReadConsistency};
+use atoll_query::row::RowPlan;
+use std::time::Duration;
+
+/// The caching policy that a query's tables imply.
+#[derive(Clone, Copy)]
+pub(super) struct CachePolicy {
+    /// The shortest `cache_ttl` of the tables, or `None` if one of them has none.
+    table_ttl: Option<Duration>,
+    reads_external_database: bool,
+}
+
+impl CachePolicy {
+    fn of(plan: &RowPlan, catalog: &Catalog) -> Option<CachePolicy> {
+        let ids = plan.dependencies()?;
+        let ttl = |id| catalog.cache_ttls.get(id).copied().map(Duration::from_secs);
+        let is_external = |site| catalog.sites.get(site).is_some_and(|site| site.engine != SiteEngine::Embedded);
+        let fragments = ids.iter().filter_map(|id| catalog.tables.get(id)).flat_map(|table| &table.fragments);
+        let reads_external_database = fragments.flat_map(|fragment| &fragment.replicas).any(is_external);
+        let policy = CachePolicy { table_ttl: ids.iter().map(ttl).min().flatten(), reads_external_database };
+        // A key lookup at an embedded site is as fast as the cache.
+        (reads_external_database || !plan.is_point()).then_some(policy)
+    }
+}
+
+/// Returns the cache lookup for a statement, or `None` if the statement is not cacheable.
+pub(super) fn lookup(
+    block: &TransactionBlock,
+    txn: &dyn Transaction,
+    portal: Portal<'_>,
+    plan: &RowPlan,
+) -> Result<Option<CacheLookup>> {
+    let (session_ttl, catalog) = (block.settings().cache_ttl(), plan.definitions.catalog());
+    if session_ttl.map_or(catalog.cache_ttls.is_empty(), |ttl| ttl.is_zero())
+        || plan.writes_or_locks()
+        || txn.options().isolation != Isolation::ReadCommitted
+        // With site-level read consistency, a committed write may not be visible at every site yet.
+        || txn.options().read_consistency == ReadConsistency::Site
+        || txn.has_writes()
+        || portal.values.iter().any(|value| matches!(value, Value::Text(text) if is_relative_time(text)))
+    {
+        return Ok(None);
+    }
+    let Some(policy) = *portal.bound.cache_policy.get_or_init(|| CachePolicy::of(plan, catalog)) else {
+        return Ok(None);
+    };
+    let Some(ttl) = session_ttl.or(policy.table_ttl) else { return Ok(None) };
+    let key = ResultKey {
+        sql: portal.prepared.sql.clone(),
+        params: format!("{:?} {:?}", plan.parameter_types, portal.values),
+        identity: block.identity().clone(),
+        catalog: catalog.version,
+    };
+    let Some(site) = catalog.service_of(SiteEngine::Redis) else {
+        return Ok(Some(CacheLookup { key, ttl, server: None }));
+    };
+    // Version numbers of fragments in external databases are reset when the process restarts, so the key includes the
+    // incarnation.
+    let incarnation = policy.reads_external_database.then_some(block.shared().result_cache.incarnation);
+    let text = format!("{} {} {incarnation:?} {key:?}", env!("CARGO_PKG_VERSION"), key.identity.zone.name());
+    Ok(Some(CacheLookup { key, ttl, server: Some((block.shared().external.services()?.cache(site)?, text)) }))
+}
+
+/// Returns true if a text may be read as a time that depends on the clock.
+fn is_relative_time(text: &str) -> bool {
+    let is_relative =
+        |word: &str| ["now", "today", "tomorrow", "yesterday"].iter().any(|w| word.eq_ignore_ascii_case(w));
+    text.split(|c: char| !c.is_ascii_alphabetic()).any(is_relative)
+}

@@ -1,0 +1,171 @@
+//! Runs the statements that control the session or the cluster.
+//!
+//! Invariant: none of them takes a snapshot, so SET TRANSACTION can still follow.
+
+use super::block::TransactionBlock;
+use super::bound::Portal;
+use super::cursor::Cursors;
+use super::prepare::Preparer;
+use super::transaction::outside_block;
+use super::{set, show};
+use crate::commands::cluster::{self, ClusterContext};
+use crate::ddl;
+use crate::statement::cancellable;
+use atoll_model::{Catalog, Error, ErrorKind, Result};
+use atoll_ports::session::Execution;
+use atoll_query::access::AdvisoryCall;
+use atoll_sql::syntax::tree::{ClusterOperation, DiscardTarget, Maintenance, Statement, TransactionControl};
+use std::time::Duration;
+
+/// Returns true if a statement runs no other statement and does not block, except on a commit.
+pub(super) fn is_short(statement: &Statement) -> bool {
+    use Statement::{Deallocate, Discard, Reset, Set, Show, Transaction, Unlisten};
+    matches!(statement, Transaction(_) | Set { .. } | Reset(_) | Show(_) | Discard(_) | Deallocate(_) | Unlisten(_))
+}
+
+/// Runs a control statement. Returns `None` for any other statement.
+pub(super) async fn run(
+    block: &mut TransactionBlock,
+    cursors: &mut Cursors,
+    portal: Portal<'_>,
+) -> Result<Option<Execution>> {
+    let tag = match &portal.bound.syntax.statement {
+        Statement::Transaction(control) => control_transaction(block, cursors, control).await?,
+        Statement::Set { local, setting } => set::set(block, setting, *local).map(|()| "SET")?,
+        Statement::Reset(name) => set::reset(block, name.as_deref()).map(|()| "RESET")?,
+        Statement::Show(name) => return show::show(block, name.as_deref()).map(Some),
+        Statement::Discard(target) => Box::pin(discard(block, cursors, *target)).await?,
+        Statement::Prepare(prepare) => {
+            Preparer::new(block, cursors).prepare_named(prepare, portal).map(|()| "PREPARE")?
+        }
+        Statement::Deallocate(Some(name)) => block.state.statements.lock().remove(name).map(|()| "DEALLOCATE")?,
+        Statement::Deallocate(None) => {
+            block.state.statements.lock().clear();
+            "DEALLOCATE ALL"
+        }
+        Statement::Fetch { direction, cursor } => {
+            return Ok(Some(make_cancellable(cursors.fetch(cursor, *direction).await?, block)));
+        }
+        Statement::Move { .. } => return Err(Error::unsupported("MOVE is not supported").hint("Use FETCH.")),
+        Statement::CloseCursor(Some(name)) => cursors.close(name).map(|()| "CLOSE CURSOR")?,
+        Statement::CloseCursor(None) => {
+            cursors.close_all();
+            "CLOSE CURSOR ALL"
+        }
+        // A no-op, accepted because connection pools send it when a connection is returned.
+        Statement::Unlisten(_) => "UNLISTEN",
+        Statement::Listen(_) => return Err(Error::unsupported("LISTEN is not supported")),
+        Statement::Notify { .. } => return Err(Error::unsupported("NOTIFY is not supported")),
+        // These three are no-ops, with any options. The store collects old versions continuously, and every commit
+        // updates the statistics and is durable.
+        Statement::Vacuum(arguments) => check_tables_exist(arguments, &block.catalog()).map(|()| "VACUUM")?,
+        Statement::Analyze(arguments) => check_tables_exist(arguments, &block.catalog()).map(|()| "ANALYZE")?,
+        Statement::Checkpoint => "CHECKPOINT",
+        Statement::ClusterOperation(operation) => return Box::pin(control_cluster(block, operation)).await.map(Some),
+        _ => return Ok(None),
+    };
+    Ok(Some(Execution::Done { tag, rows: None }))
+}
+
+/// Commits or rolls back the transaction, and closes its cursors. Returns true if it has committed.
+pub(super) async fn end_transaction(block: &mut TransactionBlock, cursors: &mut Cursors, commit: bool) -> Result<bool> {
+    let committed = block.end(commit).await;
+    cursors.end_transaction(matches!(committed, Ok(true)));
+    committed
+}
+
+async fn control_transaction(
+    block: &mut TransactionBlock,
+    cursors: &mut Cursors,
+    control: &TransactionControl,
+) -> Result<&'static str> {
+    use TransactionControl as Control;
+    // A cursor can outlive these statements, but the data that it sees cannot.
+    if matches!(control, Control::Commit { .. } | Control::RollbackTo(_)) && !block.current.is_failed() {
+        cursors.materialize().await?;
+    }
+    match control {
+        Control::Begin(modes) | Control::Start(modes) => {
+            if block.current.is_explicit() {
+                block.state.notice("WARNING", "25001", "there is already a transaction in progress");
+            } else {
+                block.begin(set::with_modes(block.options(), modes));
+            }
+            Ok(if matches!(control, Control::Begin(_)) { "BEGIN" } else { "START TRANSACTION" })
+        }
+        Control::Commit { chain } | Control::Rollback { chain } => {
+            let (commit, options) = (matches!(control, Control::Commit { .. }), block.options());
+            if !block.current.is_explicit() {
+                if *chain {
+                    return Err(outside_block(if commit { "COMMIT AND CHAIN" } else { "ROLLBACK AND CHAIN" }));
+                }
+                block.state.notice("WARNING", "25P01", "there is no transaction in progress");
+            }
+            let committed = end_transaction(block, cursors, commit).await?;
+            if *chain {
+                block.begin(options);
+            }
+            Ok(if committed { "COMMIT" } else { "ROLLBACK" })
+        }
+        Control::Savepoint(name) => block.savepoint(name).map(|()| "SAVEPOINT"),
+        Control::Release(name) => block.current.release(name).map(|()| "RELEASE"),
+        Control::RollbackTo(name) => {
+            cursors.close_since(block.rollback_to(name).await?);
+            Ok("ROLLBACK")
+        }
+        Control::Prepare(_) => Err(Error::unsupported("PREPARE TRANSACTION is not supported")
+            .detail("Atoll itself prepares the commits that span several sites.")),
+        Control::CommitPrepared(_) => Err(Error::unsupported("COMMIT PREPARED is not supported")),
+        Control::RollbackPrepared(_) => Err(Error::unsupported("ROLLBACK PREPARED is not supported")),
+    }
+}
+
+async fn discard(block: &mut TransactionBlock, cursors: &mut Cursors, target: DiscardTarget) -> Result<&'static str> {
+    match target {
+        DiscardTarget::All if block.current.is_explicit() => {
+            Err(Error::new(ErrorKind::ActiveTransaction, "DISCARD ALL cannot run inside a transaction block"))
+        }
+        DiscardTarget::All => {
+            set::reset(block, Some("role"))?;
+            set::reset(block, None)?;
+            block.state.advisory.call(AdvisoryCall::UnlockAll, 0, Duration::ZERO).await?;
+            block.state.statements.lock().clear();
+            block.state.discard_sequences();
+            cursors.close_all();
+            Ok("DISCARD ALL")
+        }
+        DiscardTarget::Sequences => {
+            block.state.discard_sequences();
+            Ok("DISCARD SEQUENCES")
+        }
+        // Plans are invalidated automatically when the catalog changes, and there are no temporary tables.
+        DiscardTarget::Plans => Ok("DISCARD PLANS"),
+        DiscardTarget::Temporary => Ok("DISCARD TEMP"),
+    }
+}
+
+async fn control_cluster(block: &TransactionBlock, operation: &ClusterOperation) -> Result<Execution> {
+    let cx = ClusterContext {
+        shared: block.shared(),
+        identity: block.identity(),
+        is_in_block: block.current.is_explicit(),
+        txn: block.current.txn().map(|txn| &**txn),
+    };
+    let mut notices = vec![];
+    let result = cluster::run(&cx, operation, &mut notices).await;
+    block.state.notices.lock().append(&mut notices);
+    Ok(make_cancellable(result?, block))
+}
+
+fn make_cancellable(execution: Execution, block: &TransactionBlock) -> Execution {
+    let Execution::Batches { columns, schema, stream, tag } = execution else { return execution };
+    let stream = cancellable(stream, block.state.canceller.clone(), block.settings().statement_timeout());
+    Execution::Batches { columns, schema, stream, tag }
+}
+
+fn check_tables_exist(arguments: &Maintenance, catalog: &Catalog) -> Result<()> {
+    arguments.tables.iter().try_for_each(|(name, _)| {
+        let name = ddl::own_name(name)?;
+        if catalog.names.contains_key(&name) { Ok(()) } else { Err(ddl::undefined_table(&name)) }
+    })
+}

@@ -1,0 +1,257 @@
+//! SQL sessions, which run a client's statements in order.
+//!
+//! A statement is parsed once, bound when it is prepared, and can then run any number of times. [`SqlSession`] owns the
+//! [`TransactionBlock`] and the [`Cursors`], and lends them to a [`Preparer`] or a [`Runner`] for each statement.
+//!
+//! Invariant: any error inside a transaction block marks the block as failed.
+
+mod block;
+mod bound;
+mod caching;
+mod control;
+mod cursor;
+mod forwarding;
+mod parse;
+mod prepare;
+mod run;
+mod set;
+mod show;
+mod template;
+mod transaction;
+mod utility;
+
+pub(crate) use parse::generated;
+
+use crate::privileges::SuperuserCache;
+use crate::services::{blobs, idempotency};
+use crate::settings::{self, Settings};
+use crate::shared::EngineShared;
+use crate::statement::{SessionState, StatementContext, interrupted};
+use crate::stats::{ReplicaUsage, StatementRun};
+use atoll_macros::dyn_async;
+use atoll_model::{Blob, RelationId, Result, Site, SqlType, Value, Zone};
+use atoll_ports::session::{
+    Canceller, Execution, Notice, Parsed, Prepared, RequestKey, ResultColumn, Session, StoredResponse,
+    TransactionStatus, Usage,
+};
+use atoll_ports::site::ReadConsistency;
+use block::TransactionBlock;
+use bound::{Bound, Portal, Syntax};
+use cursor::Cursors;
+use forwarding::ForwardingPolicy;
+use prepare::Preparer;
+use run::Runner;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// One client's session.
+pub(crate) struct SqlSession {
+    state: Arc<SessionState>,
+    block: TransactionBlock,
+    cursors: Cursors,
+    superuser_cache: SuperuserCache,
+    replica_usage: ReplicaUsage,
+    forwarding: ForwardingPolicy,
+}
+
+impl SqlSession {
+    pub(crate) fn new(
+        shared: &Arc<EngineShared>,
+        process_id: i32,
+        settings: Arc<Settings>,
+        notices: Vec<Notice>,
+    ) -> Self {
+        let block = TransactionBlock::new(SessionState::new(shared, process_id, notices), settings);
+        SqlSession {
+            state: block.state.clone(),
+            block,
+            cursors: Cursors::default(),
+            superuser_cache: SuperuserCache::default(),
+            replica_usage: ReplicaUsage::default(),
+            forwarding: ForwardingPolicy::default(),
+        }
+    }
+
+    /// Opens an internal session with the privileges of `role`. `relation` and `name` identify it in
+    /// `pg_stat_activity`.
+    pub(crate) fn internal(shared: &Arc<EngineShared>, role: &str, relation: RelationId, name: &str) -> Result<Self> {
+        let mut settings = shared.default_settings(role, shared.cluster.catalog().is_superuser(role));
+        settings.set("application_name", Some(name))?;
+        settings.save_as_defaults();
+        // Internal sessions have negative process IDs, so they cannot collide with the positive IDs of client sessions.
+        let process_id = i32::try_from(relation.0).unwrap_or(i32::MAX);
+        Ok(SqlSession::new(shared, -process_id, Arc::new(settings), vec![]))
+    }
+
+    /// Begins a statement that the caller runs itself. [`Session::sync`] ends its transaction.
+    pub(crate) async fn begin_statement(&mut self) -> Result<StatementContext> {
+        let txn = self.block.transaction()?;
+        txn.begin_statement().await?;
+        Ok(self.block.context(txn, self.cursors.rows()))
+    }
+
+    /// Records that a statement has failed to parse or bind.
+    fn reject(&mut self) {
+        self.state.shared.statement_stats.record_rejected();
+        self.fail();
+    }
+
+    /// Counts a client's query or change in the statistics, and applies `atoll.forwarding` to it.
+    fn finish(&self, portal: Portal<'_>, started_at: Instant, result: Result<Execution>) -> Result<Execution> {
+        let is_internal = self.state.process_id < 0;
+        let Some(plan) = portal.bound.dml_plan().filter(|_| !is_internal) else { return result };
+        let run = StatementRun {
+            slot: &portal.bound.stats,
+            sql: &portal.prepared.sql,
+            plan,
+            user: &portal.bound.identity.current_user,
+            txn: self.block.current.txn(),
+            replica_usage: Some(&self.replica_usage),
+            started_at,
+        };
+        let execution = self.state.shared.statement_stats.record(run, result)?;
+        self.forwarding.apply(&self.block, &self.replica_usage, execution)
+    }
+}
+
+#[dyn_async]
+impl Session for SqlSession {
+    fn parse(&mut self, sql: &str) -> Result<Vec<Parsed>> {
+        let statements = parse::parse(sql, &self.state).inspect_err(|_| self.reject())?;
+        self.block.is_implicit |= statements.len() > 1;
+        Ok(statements)
+    }
+
+    fn cached_prepared(&self, statement: &Parsed, param_types: &[Option<SqlType>]) -> Option<Arc<Prepared>> {
+        Preparer::new(&self.block, &self.cursors).cached(statement, param_types)
+    }
+
+    fn can_prepare_inline(&self, statement: &Parsed) -> bool {
+        self.block.current.is_failed()
+            || statement.tree.downcast_ref::<Syntax>().is_some_and(|syntax| control::is_short(&syntax.statement))
+    }
+
+    fn can_execute_inline(&self, prepared: &Prepared) -> bool {
+        let Ok(Portal { bound, .. }) = Portal::new(prepared, &[]) else { return true };
+        let is_short = |bound: &Bound| match bound.dml_plan() {
+            Some(plan) => plan.is_likely_short(),
+            None => control::is_short(&bound.syntax.statement),
+        };
+        let (catalog, identity) = (self.block.catalog(), self.block.identity());
+        if !self.cursors.is_empty() {
+            false
+        } else if bound.is_valid_for(&catalog, identity) {
+            is_short(bound)
+        } else {
+            bound.replacement(&catalog, identity).is_some_and(|bound| is_short(&bound))
+        }
+    }
+
+    fn set_statement_name(&mut self, name: &str, prepared: Option<&Arc<Prepared>>) {
+        self.state.statements.lock().set_protocol_name(name, prepared);
+    }
+
+    async fn prepare(&mut self, statement: Parsed, param_types: &[Option<SqlType>]) -> Result<Arc<Prepared>> {
+        let result = Preparer::new(&self.block, &self.cursors).prepare(statement, param_types);
+        result.inspect_err(|_| self.reject())
+    }
+
+    async fn execute(&mut self, prepared: &Arc<Prepared>, params: Vec<Value>) -> Result<Execution> {
+        let (portal, started_at) = (Portal::new(prepared, &params)?, Instant::now());
+        let SqlSession { state, block, cursors, superuser_cache, .. } = &mut *self;
+        let timeout = block.settings().statement_timeout();
+        block.activity.set_active(&prepared.sql, block.settings(), block.current.start_time());
+        let mut runner = Runner { block, cursors, superuser_cache };
+        let result = tokio::select! {
+            biased;
+            error = interrupted(&state.canceller, timeout) => Err(error),
+            result = runner.run(portal) => result,
+        };
+        self.finish(portal, started_at, result).inspect_err(|error| {
+            tracing::debug!(sqlstate = error.kind().sqlstate(), error = %error, "statement failed");
+            self.fail();
+        })
+    }
+
+    async fn sync(&mut self, failed: bool) -> Result<()> {
+        self.block.is_implicit = false;
+        let result = if self.block.current.is_explicit() {
+            Ok(())
+        } else {
+            control::end_transaction(&mut self.block, &mut self.cursors, !failed).await.map(drop)
+        };
+        self.block.activity.set_idle(self.status());
+        result
+    }
+
+    fn needs_stored_response(&self, sql: &str) -> Result<bool> {
+        idempotency::needs_stored_response(sql)
+    }
+
+    async fn find_stored_response(&mut self, key: &RequestKey) -> Result<Option<StoredResponse>> {
+        idempotency::find(&mut self.block, key).await
+    }
+
+    async fn store_response(&mut self, key: &RequestKey, response: StoredResponse) -> Result<()> {
+        idempotency::store(&mut self.block, &self.state.shared.external, key, response).await
+    }
+
+    async fn add_blob(&mut self, blob: &Blob, site: Option<&Site>, lost: Option<&Blob>) -> Result<Option<Blob>> {
+        blobs::write(&self.block.transaction()?, blob, site, lost).await
+    }
+
+    async fn find_blob(&mut self, id: &str) -> Result<Option<Blob>> {
+        blobs::read(&self.block.transaction()?, id).await
+    }
+
+    fn fail(&mut self) {
+        self.block.current.fail();
+    }
+
+    fn status(&self) -> TransactionStatus {
+        self.block.current.status()
+    }
+
+    fn zone(&self) -> Zone {
+        self.block.identity().zone.clone()
+    }
+
+    fn setting(&self, name: &str) -> Option<String> {
+        let clock_value = settings::clock_setting(name, &self.state.clock, &*self.state.shared.cluster);
+        clock_value.or_else(|| self.block.settings().get(name).ok().map(str::to_owned))
+    }
+
+    fn set_setting(&mut self, name: &str, value: &str) -> Result<()> {
+        set::set_value(&mut self.block, name, Some(value), false).map(|()| self.block.apply_clock_changes())
+    }
+
+    fn reported_settings(&self) -> Vec<(String, String)> {
+        self.block.settings().reported()
+    }
+
+    fn changed_settings(&mut self) -> Vec<(String, String)> {
+        self.block.apply_pending_settings();
+        // Check first, because `settings_mut` copies the settings if they are shared.
+        if self.block.settings().has_changed() { self.block.settings_mut().take_changed() } else { vec![] }
+    }
+
+    fn notices(&mut self) -> Vec<Notice> {
+        std::mem::take(&mut *self.state.notices.lock())
+    }
+
+    fn take_usage(&mut self) -> Usage {
+        let mut replicas = std::mem::take(&mut *self.replica_usage.lock());
+        // For statements that are excluded from the statistics, the replica accesses are still recorded in the
+        // transaction, so collect them too.
+        replicas.extend(self.block.current.txn().into_iter().flat_map(|txn| txn.take_replica_accesses()));
+        Usage { replicas, reads_followers: self.block.settings().read_consistency() == ReadConsistency::Follower }
+    }
+
+    fn cursor_columns(&self, name: &str) -> Option<Vec<ResultColumn>> {
+        self.cursors.columns(name)
+    }
+
+    fn canceller(&self) -> Arc<Canceller> {
+        self.state.canceller.clone()
+    }
+}

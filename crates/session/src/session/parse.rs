@@ -1,0 +1,39 @@
+//! Parses a client's query string into statements.
+//!
+//! Invariant: a statement that raises a notice is parsed each time, so the client always gets the notice.
+
+use super::bound::Syntax;
+use super::template::Templated;
+use crate::statement::SessionState;
+use atoll_model::Result;
+use atoll_ports::session::Parsed;
+use atoll_sql::syntax::{self, tree::Statement};
+use std::sync::Arc;
+
+/// Parses a query string. Each tree is a [`Syntax`] or a [`Templated`].
+pub(super) fn parse(sql: &str, session: &SessionState) -> Result<Vec<Parsed>> {
+    let cache = &session.shared.plans;
+    if let Some(statement) = cache.parsed(sql).or_else(|| Templated::parse(sql, cache)) {
+        return Ok(vec![statement]);
+    }
+    let parsed = syntax::parse(sql)?;
+    let is_cacheable = matches!(&parsed[..], [only] if only.notices.is_empty());
+    let (text, mut statements) = (Arc::<str>::from(sql), Vec::with_capacity(parsed.len()));
+    for syntax::Parsed { statement, span, notices } in parsed {
+        for notice in notices {
+            session.notice(notice.severity, notice.sqlstate, notice.message);
+        }
+        let sql = if span.len() == sql.len() { text.clone() } else { sql[span].into() };
+        statements.push(Parsed { sql, tree: Arc::new(Syntax { statement, text: text.clone() }) });
+    }
+    if is_cacheable {
+        cache.insert_parsed(sql, &statements[0]);
+    }
+    Ok(statements)
+}
+
+/// Wraps a tree that the server has built, as if it had been parsed.
+pub(crate) fn generated(statement: Statement) -> Parsed {
+    let text: Arc<str> = statement.to_string().into();
+    Parsed { sql: text.clone(), tree: Arc::new(Syntax { statement, text }) }
+}

@@ -1,0 +1,222 @@
+//! Dispatches a prepared statement, and retries it after a catalog change, a site failure or a coordinator change.
+//!
+//! Invariants:
+//! - A statement is retried only if it has had no lasting effect and the client has received no results.
+//! - A plan's privileges are checked after the transaction has begun the statement, which may switch it to a newer
+//!   catalog.
+//!
+//! The futures of everything except accesses by key are boxed. The future of [`Runner::run`] is created for every
+//! statement, and would otherwise be as large as the largest one that it contains.
+
+use super::block::TransactionBlock;
+use super::bound::{Bound, Portal};
+use super::cursor::Cursors;
+use super::prepare::Preparer;
+use super::{caching, control, utility};
+use crate::privileges::{self, SuperuserCache};
+use crate::shared::CacheLookup;
+use crate::statement::StatementContext;
+use atoll_model::{Catalog, Error, ErrorKind, Outcome, Result, SqlType, Value, Zone};
+use atoll_ports::cluster::Transaction;
+use atoll_ports::session::Execution;
+use atoll_ports::site::Isolation;
+use atoll_query::row::{self, PointContext, RowPlan};
+use atoll_sql::syntax::tree::{Execute, Statement};
+use atoll_sql::types::{self, Datum};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Maximum number of retries after concurrent DDL or a site failure.
+const MAX_ATTEMPTS: u32 = 10;
+
+/// The delay before a retry. After a site failure, it is multiplied by the number of attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// Maximum time that a statement waits for a new coordinator.
+const TERM_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs one statement of a session.
+pub(super) struct Runner<'a> {
+    pub(super) block: &'a mut TransactionBlock,
+    pub(super) cursors: &'a mut Cursors,
+    pub(super) superuser_cache: &'a mut SuperuserCache,
+}
+
+impl Runner<'_> {
+    pub(super) async fn run(&mut self, portal: Portal<'_>) -> Result<Execution> {
+        let statement = &portal.bound.syntax.statement;
+        self.block.apply_pending_settings();
+        self.block.check_allows(statement)?;
+        if portal.bound.plan.is_none()
+            && let Some(execution) = Box::pin(control::run(self.block, self.cursors, portal)).await?
+        {
+            return Ok(execution);
+        }
+        if !self.cursors.is_empty() {
+            Box::pin(self.cursors.materialize()).await?;
+        }
+        if self.block.state.advisory.has_any() {
+            Box::pin(self.block.state.advisory.revalidate()).await?;
+        }
+        let is_first = self.block.current.txn().is_none();
+        match statement {
+            Statement::Execute(execute) => Box::pin(self.run_named(execute, portal, is_first)).await,
+            _ => self.run_with_retries(portal, is_first).await,
+        }
+    }
+
+    /// Runs EXECUTE.
+    async fn run_named(&mut self, execute: &Execute, portal: Portal<'_>, is_first: bool) -> Result<Execution> {
+        let declared: Vec<_> = portal.types.iter().cloned().map(Some).collect();
+        let (target, arguments) =
+            Preparer::new(self.block, self.cursors).bind_arguments(execute, &portal.bound.syntax.text, &declared)?;
+        let txn = self.block.transaction()?;
+        let (cx, parameters) = (self.context(&txn), self.parameters(portal, &arguments)?);
+        cx.authorize(&arguments)?;
+        let rows = cx.rows(&arguments, &parameters).await?;
+        // The arguments are passed as text, which can carry every value of every type.
+        let settings = types::Settings::with_zone(&Zone::UTC)?;
+        let as_text = |value: &Datum| {
+            if value.is_null() { Ok(Value::Null) } else { value.try_to_text(&settings).map(Value::Text) }
+        };
+        let values = rows.iter().flatten().map(as_text).collect::<Result<Vec<_>>>()?;
+        let types = vec![SqlType::Text; values.len()];
+        self.run_with_retries(Portal { types: &types, ..Portal::new(&target, &values)? }, is_first).await
+    }
+
+    /// Runs a statement in the transaction. If it `is_first` there, a rollback loses no earlier work.
+    async fn run_with_retries(&mut self, portal: Portal<'_>, is_first: bool) -> Result<Execution> {
+        let plan = portal.bound.dml_plan();
+        let is_single_read = is_first && plan.is_some_and(|plan| !plan.writes_or_locks() && !plan.is_point());
+        let can_restart = is_single_read
+            || plan.is_some_and(|plan| plan.writes() || plan.is_point())
+            || matches!(portal.bound.syntax.statement, Statement::Copy(_));
+        let mut retries = Retries { is_first, can_restart, attempts: 0, waiting_since: None };
+        loop {
+            let txn = self.block.transaction()?;
+            if is_single_read {
+                txn.set_single_read();
+            }
+            match self.attempt(&txn, portal).await {
+                Err(error) => Box::pin(retries.recover(self.block, &*txn, error)).await?,
+                result => return result,
+            }
+        }
+    }
+
+    async fn attempt(&mut self, txn: &Arc<dyn Transaction>, portal: Portal<'_>) -> Result<Execution> {
+        txn.begin_statement().await?;
+        let catalog = txn.catalog();
+        let rebound;
+        let mut portal = portal;
+        if !portal.bound.is_valid_for(&catalog, self.block.identity()) {
+            rebound = Preparer { block: self.block, cursors: self.cursors, catalog: catalog.clone() }.rebind(portal)?;
+            portal.bound = &rebound;
+        }
+        self.authorize(portal.bound, catalog)?;
+        let Some(plan) = portal.bound.dml_plan() else {
+            let cx = self.context(txn);
+            return Box::pin(utility::run(&cx, self.block, self.cursors, portal)).await;
+        };
+        if let Some(lookup) = caching::lookup(self.block, &**txn, portal, plan)? {
+            return Box::pin(self.run_cached(txn, portal, plan, lookup)).await;
+        }
+        self.run_plan(txn, portal, plan).await
+    }
+
+    async fn run_cached(
+        &mut self,
+        txn: &Arc<dyn Transaction>,
+        portal: Portal<'_>,
+        plan: &Arc<RowPlan>,
+        lookup: CacheLookup,
+    ) -> Result<Execution> {
+        if let Some(cached) = self.block.shared().result_cache.find(&lookup, &**txn, &plan.columns).await? {
+            return Ok(cached);
+        }
+        let execution = self.run_plan(txn, portal, plan).await?;
+        self.block.shared().result_cache.store(lookup, &**txn, execution).await
+    }
+
+    async fn run_plan(
+        &mut self,
+        txn: &Arc<dyn Transaction>,
+        portal: Portal<'_>,
+        plan: &Arc<RowPlan>,
+    ) -> Result<Execution> {
+        let parameters = self.parameters(portal, plan)?;
+        if plan.is_point() {
+            let (cluster, transaction_start) = (&*self.block.shared().cluster, self.block.current.start_time());
+            return row::run_point(plan, PointContext { txn: &**txn, cluster, transaction_start }, &parameters).await;
+        }
+        let cx = self.context(txn);
+        Box::pin(cx.execute(plan, parameters)).await
+    }
+
+    /// Checks that the session's role may run a statement's plan. Other privileges are checked by each command.
+    fn authorize(&mut self, bound: &Bound, catalog: Arc<Catalog>) -> Result<()> {
+        let Some(plan) = &bound.plan else { return Ok(()) };
+        let (auth, role) = (self.block.authorization(catalog), &self.block.identity().current_user);
+        if self.superuser_cache.skips_checks(&auth, role) {
+            return Ok(());
+        }
+        bound
+            .privilege_check
+            .check(&auth, role, || privileges::check_accesses(plan.accesses(), &plan.definitions, &auth, role))
+    }
+
+    fn parameters(&self, portal: Portal<'_>, plan: &RowPlan) -> Result<Vec<Datum>> {
+        plan.parameters(portal.values, portal.types, self.block.current.start_time())
+    }
+
+    fn context(&self, txn: &Arc<dyn Transaction>) -> StatementContext {
+        self.block.context(txn.clone(), self.cursors.rows())
+    }
+}
+
+/// The retries of one statement.
+struct Retries {
+    /// True if the statement is the first in its transaction.
+    is_first: bool,
+    /// True if the statement may start again with a newer catalog, provided that it has had no effect.
+    can_restart: bool,
+    attempts: u32,
+    /// The time at which the statement began to wait for a new coordinator.
+    waiting_since: Option<Instant>,
+}
+
+impl Retries {
+    /// Prepares the next attempt, or returns `error` if there is none.
+    async fn recover(&mut self, block: &mut TransactionBlock, txn: &dyn Transaction, error: Error) -> Result<()> {
+        let has_attempts = self.attempts < MAX_ATTEMPTS;
+        let can_restart = self.can_restart && txn.options().isolation == Isolation::ReadCommitted;
+        if has_attempts && can_restart && error.is_before_any_effect() {
+            // DDL committed before the statement acquired its table lock. The transaction keeps the lock.
+            self.attempts += 1;
+        } else if has_attempts
+            && self.is_first
+            && let Some(site) = txn.failed_replica_site()
+        {
+            // A replica's site is down. The statement has had no effect, so retry it without that replica.
+            self.attempts += 1;
+            block.current.rollback();
+            block.shared().cluster.maintenance().wait_until_marked_stale(site).await?;
+            if self.attempts > 1 {
+                // The site failed again although it passed the health check after the previous attempt. This happens
+                // when its node is about to stop, so back off.
+                tokio::time::sleep(self.attempts * RETRY_DELAY).await;
+            }
+        } else if self.is_first
+            && error.kind() == ErrorKind::CoordinatorChanged
+            && error.outcome() == Outcome::Determinate
+            && self.waiting_since.get_or_insert_with(Instant::now).elapsed() < TERM_WAIT_TIMEOUT
+        {
+            // The coordinator is changing and the statement had no effect, so retry it in the next term.
+            block.current.rollback();
+            tokio::time::sleep(RETRY_DELAY).await;
+        } else {
+            return Err(error);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,149 @@
+//! SET and RESET, for settings, the role and the modes of a transaction block.
+//!
+//! Invariant: when a session's role is set, the session user is a member of it.
+
+use super::block::TransactionBlock;
+use crate::settings::{self, Settings};
+use atoll_model::{Error, ErrorKind, Result, SqlType, text};
+use atoll_ports::site::{BranchOptions, Isolation};
+use atoll_query::row;
+use atoll_sql::syntax::tree::{Expr, IsolationLevel, OptionValue, Phrase, Setting, TransactionMode};
+
+/// Executes SET.
+pub(super) fn set(block: &mut TransactionBlock, setting: &Setting, local: bool) -> Result<()> {
+    block.save_settings();
+    match setting {
+        Setting::Value { name, .. } if name == "session_authorization" => {
+            Err(Error::unsupported("SET SESSION AUTHORIZATION is not supported")
+                .hint("Use SET ROLE, or connect as that user."))
+        }
+        Setting::Value { name, values } => {
+            let text = |value: &OptionValue| match value {
+                OptionValue::String(text) => text.to_string(),
+                number => number.to_string(),
+            };
+            set_with_modes(block, name, Some(&values.iter().map(text).collect::<Vec<_>>().join(", ")), local)
+        }
+        Setting::Default(name) => set_with_modes(block, name, None, local),
+        Setting::TimeZoneInterval(interval) => {
+            let hours = interval_to_hours(block, interval)?;
+            set_value(block, "TimeZone", Some(&hours), local)
+        }
+        Setting::Transaction(_) if !block.is_open_or_warn("SET TRANSACTION") => Ok(()),
+        Setting::Transaction(modes) => block.set_options(with_modes(block.options(), modes)),
+        Setting::SessionCharacteristics(modes) => modes.iter().try_for_each(|mode| {
+            let switch = |is_on| if is_on { "on" } else { "off" };
+            let (name, value) = match *mode {
+                TransactionMode::Isolation(level) => ("default_transaction_isolation", level.keywords()),
+                TransactionMode::ReadOnly(is_on) => ("default_transaction_read_only", switch(is_on)),
+                TransactionMode::Deferrable(is_on) => ("default_transaction_deferrable", switch(is_on)),
+            };
+            set_value(block, name, Some(value), local)
+        }),
+        Setting::FromCurrent(_) => Err(Error::unsupported("SET ... FROM CURRENT is not supported")),
+        Setting::TransactionSnapshot(_) => Err(Error::unsupported("SET TRANSACTION SNAPSHOT is not supported")),
+    }
+}
+
+/// Executes RESET. `None` stands for ALL.
+pub(super) fn reset(block: &mut TransactionBlock, name: Option<&str>) -> Result<()> {
+    block.save_settings();
+    match name {
+        Some(name) => set_value(block, name, None, false)?,
+        None => block.settings_mut().reset(),
+    }
+    Ok(())
+}
+
+/// Like [`set_value`], but a setting that stands for a mode of the open transaction block changes that mode.
+fn set_with_modes(block: &mut TransactionBlock, name: &str, value: Option<&str>, local: bool) -> Result<()> {
+    let mut options = block.options();
+    match name.to_ascii_lowercase().as_str() {
+        "transaction_isolation" if block.is_open() => {
+            options.isolation =
+                value.and_then(|value| settings::isolation(&value.to_lowercase())).ok_or_else(|| {
+                    Error::new(
+                        ErrorKind::InvalidParameterValue,
+                        "invalid value for parameter \"transaction_isolation\"",
+                    )
+                })?;
+        }
+        "transaction_read_only" if block.is_open() => {
+            let mut probe = Settings::clone(block.settings());
+            probe.set(name, value)?;
+            options.read_only = probe.get(name)? == "on";
+        }
+        "atoll.read_consistency" if block.is_open() => {
+            set_value(block, name, value, local)?;
+            options.read_consistency = block.settings().read_consistency();
+        }
+        _ => return set_value(block, name, value, local),
+    }
+    block.set_options(options)
+}
+
+/// Changes a setting, or resets it if `value` is `None`.
+pub(super) fn set_value(block: &mut TransactionBlock, name: &str, value: Option<&str>, local: bool) -> Result<()> {
+    if name.eq_ignore_ascii_case("role") {
+        set_role(block, value.filter(|role| !role.eq_ignore_ascii_case("none")), local)
+    } else if !local {
+        block.settings_mut().set(name, value)
+    } else if block.is_open_or_warn("SET LOCAL") {
+        block.settings_mut().set_local(name, value)
+    } else {
+        // The value is only validated.
+        Settings::clone(block.settings()).set(name, value)
+    }
+}
+
+fn set_role(block: &mut TransactionBlock, role: Option<&str>, local: bool) -> Result<()> {
+    let auth = block.authorization(block.catalog());
+    let (catalog, user) = (auth.current(), &*block.identity().session_user);
+    if let Some(role) = role {
+        if !catalog.roles.contains_key(role) {
+            return Err(Error::new(ErrorKind::InvalidParameterValue, format!("role \"{role}\" does not exist")));
+        }
+        if !catalog.is_member(user, role) {
+            let message = format!("permission denied to set role \"{role}\"");
+            return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
+        }
+    }
+    if !local || block.is_open_or_warn("SET LOCAL") {
+        let superuser = catalog.is_superuser(role.unwrap_or(user));
+        block.settings_mut().set_role(role, superuser, local);
+    }
+    Ok(())
+}
+
+/// Converts an interval to the hour offset that the `TimeZone` setting expects.
+fn interval_to_hours(block: &TransactionBlock, interval: &Expr) -> Result<String> {
+    let definitions = block.shared().definitions(&block.catalog());
+    let value = row::evaluate_constant(interval, &SqlType::Text, &definitions, block.identity(), None)?;
+    let text = text::to_text(&SqlType::Text, &value);
+    let offset = text::parse_interval(&text)?;
+    if offset.months != 0 || offset.days != 0 {
+        let message = format!("invalid value for parameter \"TimeZone\": \"{text}\"");
+        return Err(Error::new(ErrorKind::InvalidParameterValue, message)
+            .hint("A time zone interval cannot contain months or days."));
+    }
+    Ok((offset.micros as f64 / 3.6e9).to_string())
+}
+
+/// Applies the modes of BEGIN or SET TRANSACTION.
+pub(super) fn with_modes(mut options: BranchOptions, modes: &[TransactionMode]) -> BranchOptions {
+    for mode in modes {
+        match *mode {
+            TransactionMode::ReadOnly(read_only) => options.read_only = read_only,
+            TransactionMode::Isolation(level) => {
+                options.isolation = match level {
+                    IsolationLevel::ReadUncommitted | IsolationLevel::ReadCommitted => Isolation::ReadCommitted,
+                    IsolationLevel::RepeatableRead => Isolation::RepeatableRead,
+                    IsolationLevel::Serializable => Isolation::Serializable,
+                }
+            }
+            // The manual lists this mode as having no effect.
+            TransactionMode::Deferrable(_) => {}
+        }
+    }
+    options
+}

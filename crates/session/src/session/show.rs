@@ -1,0 +1,53 @@
+//! SHOW, for settings and for the definitions of objects.
+//!
+//! Invariant: SHOW CREATE is a query of a system table, so it reveals no more than that table does.
+
+use super::block::TransactionBlock;
+use crate::ddl;
+use crate::settings::{self, Settings};
+use atoll_model::{Error, Result, SqlType, Value};
+use atoll_ports::session::{Execution, ResultColumn};
+use atoll_sql::syntax::build;
+use atoll_sql::syntax::tree::{Object, ObjectKind, ObjectName, Phrase, Query};
+
+/// Returns the result columns of SHOW. `None` stands for ALL.
+pub(super) fn columns(name: Option<&str>) -> Vec<ResultColumn> {
+    let text = |name: &str| ResultColumn::new(name, SqlType::Text);
+    match name {
+        None => vec![text("name"), text("setting"), text("description")],
+        Some(name) => vec![text(&Settings::display_name(name))],
+    }
+}
+
+/// Executes SHOW.
+pub(super) fn show(block: &mut TransactionBlock, name: Option<&str>) -> Result<Execution> {
+    block.apply_clock_changes();
+    let options = block.current.txn().map_or_else(|| block.options(), |txn| txn.options());
+    let value = |name: &str, stored: &str| {
+        let clock_value = settings::clock_setting(name, &block.state.clock, &*block.shared().cluster);
+        Value::Text(clock_value.unwrap_or_else(|| settings::mode(&options, name).unwrap_or(stored).to_owned()))
+    };
+    let row =
+        |(name, stored): (&str, &str)| vec![Value::Text(name.into()), value(name, stored), Value::Text(String::new())];
+    let rows = match name {
+        None => block.settings().all().map(row).collect(),
+        Some(name) => vec![vec![value(name, block.settings().get(name)?)]],
+    };
+    Ok(Execution::Rows { columns: columns(name), rows, tag: "SHOW" })
+}
+
+/// Returns the query that SHOW CREATE stands for.
+pub(super) fn definition_query(object: &Object) -> Result<Query> {
+    let equals = |column: &str, value: &str| build::binary(build::column(column), "=", build::string(value));
+    let named = |name| ddl::own_name(name).map(|name| equals("name", &name));
+    let (table, filter) = match (object.kind, &object.name) {
+        (ObjectKind::MaterializedView, ObjectName::Plain(name)) => ("materialized_views", named(name)?),
+        (ObjectKind::Topic, ObjectName::Plain(name)) => ("topics", named(name)?),
+        (ObjectKind::Consumer, ObjectName::Plain(name)) => ("consumers", equals("name", &name.name)),
+        (_, ObjectName::Endpoint(name)) => {
+            ("endpoints", build::and([equals("method", name.method.keywords()), equals("path", &name.path)]))
+        }
+        (kind, _) => return Err(Error::unsupported(format!("SHOW CREATE {} is not supported", kind.keywords()))),
+    };
+    Ok(build::select([build::column("definition")], build::table(build::qualified_name("atoll", table)), Some(filter)))
+}

@@ -1,0 +1,87 @@
+//! Statements that differ only in their constants share a plan: `WHERE id = 17` runs as `WHERE id = $1`.
+//!
+//! Invariant: a statement uses its template only if each constant is certainly a valid value of its parameter's type.
+//! Otherwise it is bound as it was written, so its errors refer to the client's text.
+
+use super::bound::{Bound, Instance, Syntax};
+use crate::shared::{MAX_STATEMENT_BYTES, PlanCache};
+use atoll_model::{Error, Result, SqlType, Value, Zone, text};
+use atoll_ports::session::{Parsed, Prepared};
+use atoll_sql::syntax::{self, Constant, Template};
+use std::sync::Arc;
+
+/// Takes the place of the syntax tree of a statement whose template has been parsed.
+pub(super) struct Templated {
+    pub(super) template: Parsed,
+    constants: Vec<Constant>,
+    /// The client's query string, up to the end of the statement.
+    text: Arc<str>,
+}
+
+impl Templated {
+    /// Returns the only statement of a query string, if it has a valid template.
+    pub(super) fn parse(source: &str, cache: &PlanCache) -> Option<Parsed> {
+        let Template { text, constants, span } =
+            (source.len() <= MAX_STATEMENT_BYTES).then(|| Template::of(source))??;
+        let template = cache.parsed(&text).or_else(|| {
+            let statement = syntax::parse(&text).ok()?.pop().filter(|parsed| parsed.notices.is_empty())?.statement;
+            let text: Arc<str> = text.as_str().into();
+            let template = Parsed { sql: text.clone(), tree: Arc::new(Syntax { statement, text }) };
+            cache.insert_parsed(&template.sql, &template);
+            Some(template)
+        })?;
+        let text: Arc<str> = source[..span.end].into();
+        let sql = if span.start == 0 { text.clone() } else { source[span].into() };
+        Some(Parsed { sql, tree: Arc::new(Templated { template, constants, text }) })
+    }
+
+    /// Parses the statement as it was written.
+    pub(super) fn original(&self) -> Result<Syntax> {
+        let parsed = syntax::parse(&self.text)?.pop().ok_or_else(|| Error::internal("template has no statement"))?;
+        Ok(Syntax { statement: parsed.statement, text: self.text.clone() })
+    }
+
+    /// Returns the parameter types with which the template must be bound.
+    pub(super) fn declared_types(&self) -> Vec<Option<SqlType>> {
+        self.constants
+            .iter()
+            .map(|constant| matches!(constant, Constant::Integer(_)).then_some(SqlType::Int4))
+            .collect()
+    }
+
+    /// Prepares the statement as an instance of its bound template.
+    pub(super) fn instance(&self, sql: &Arc<str>, of: Arc<Prepared>) -> Option<Arc<Prepared>> {
+        let bound = of.plan.downcast_ref::<Bound>().filter(|bound| treats_parameters_as_constants(bound))?;
+        let constants = self.constants.iter().zip(&of.param_types);
+        let constants =
+            constants.map(|(constant, ty)| value(constant, ty, &bound.identity.zone)).collect::<Option<_>>()?;
+        Some(Arc::new(Prepared {
+            sql: sql.clone(),
+            param_types: vec![],
+            oid_params: vec![],
+            columns: of.columns.clone(),
+            returns_rows: of.returns_rows,
+            plan: Arc::new(Instance { of, constants }),
+        }))
+    }
+}
+
+/// Returns false where a parameter may get another type than a constant in its place.
+fn treats_parameters_as_constants(bound: &Bound) -> bool {
+    bound.plan.as_ref().is_some_and(|plan| (0..plan.parameter_types.len()).all(|index| plan.is_sent_as_itself(index)))
+}
+
+fn value(constant: &Constant, ty: &SqlType, zone: &Zone) -> Option<Value> {
+    use SqlType::{Bool, Date, Int2, Int4, Int8, Text, Timestamp, TimestampTz, Uuid, Varchar};
+    let string = match constant {
+        Constant::Integer(value) => return (*ty == Int4).then_some(Value::Int4(*value)),
+        Constant::String(string) => string.as_str(),
+    };
+    let is_iso = || string.find('-') == Some(4) && string.chars().all(|c| c.is_ascii_digit() || "-+:. TZ".contains(c));
+    match ty {
+        Text | Varchar(_) => Some(Value::Text(string.to_owned())),
+        Bool | Int2 | Int4 | Int8 | Uuid => text::parse_parameter(ty, string, zone).ok(),
+        Date | Timestamp(_) | TimestampTz(_) if is_iso() => text::parse_parameter(ty, string, zone).ok(),
+        _ => None,
+    }
+}

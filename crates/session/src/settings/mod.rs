@@ -1,0 +1,384 @@
+//! Session settings: the values that SET accepts and SHOW returns.
+//!
+//! Invariant: a setting that affects results is either honored or rejected. Settings that tools send routinely and that
+//! have no effect here (`extra_float_digits`, `client_min_messages`, …) are stored and shown. As in PostgreSQL, names
+//! with a dot are user-defined settings.
+
+mod builtin;
+mod clock;
+#[cfg(test)]
+mod tests;
+mod values;
+
+pub(crate) use clock::{SESSION_CLOCK, clock_setting};
+pub(crate) use values::{Forwarding, isolation, mode};
+
+use atoll_model::text::DateStyle;
+use atoll_model::{Error, ErrorKind, Result, Zone};
+use atoll_ports::site::{BranchOptions, Isolation, ReadConsistency};
+use atoll_query::access::Identity;
+use builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS, REPORTED_SETTINGS, ROLE_SETTINGS};
+use clock::ClockChange;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use values::{format_duration, parse_duration, read_only_error, validate};
+
+/// Maximum number of user-defined settings in a session.
+const MAX_CUSTOM_SETTINGS: usize = 1024;
+
+/// The settings of one session.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    values: BTreeMap<&'static str, String>,
+    defaults: BTreeMap<&'static str, String>,
+    /// User-defined settings of the form `prefix.name`. They are only stored and returned.
+    custom: BTreeMap<String, String>,
+    changed: Vec<&'static str>,
+    /// The values that SET LOCAL has overridden, which are restored when the transaction ends.
+    saved_by_local: BTreeMap<String, Option<String>>,
+    parsed: ParsedSettings,
+    pub(crate) clock: ClockChange,
+    identity: Identity,
+}
+
+/// A resolved setting name.
+enum SettingName {
+    Builtin(&'static str),
+    Custom(String),
+}
+
+/// The parsed values of the settings that every statement reads. Recomputed when a setting changes.
+#[derive(Clone, Copy, Debug, Default)]
+struct ParsedSettings {
+    lock_timeout: Duration,
+    statement_timeout: Duration,
+    isolation: Isolation,
+    read_only: bool,
+    synchronous_commit: bool,
+    read_consistency: ReadConsistency,
+    forwarding: Forwarding,
+    cache_ttl: Option<Duration>,
+    small_plans: bool,
+    allows_batches: bool,
+    has_request_id: bool,
+    reports_writes: bool,
+}
+
+impl ParsedSettings {
+    fn of(values: &BTreeMap<&'static str, String>) -> Self {
+        let time = |name: &str| parse_duration(&values[name].to_ascii_lowercase()).unwrap_or_default();
+        ParsedSettings {
+            lock_timeout: time("lock_timeout"),
+            statement_timeout: time("statement_timeout"),
+            isolation: isolation(&values["default_transaction_isolation"]).unwrap_or_default(),
+            read_only: values["default_transaction_read_only"] == "on",
+            synchronous_commit: values["synchronous_commit"] != "off",
+            read_consistency: match values["atoll.read_consistency"].as_str() {
+                "site" => ReadConsistency::Site,
+                "follower" => ReadConsistency::Follower,
+                _ => ReadConsistency::Cluster,
+            },
+            has_request_id: !values["atoll.request_id"].is_empty(),
+            reports_writes: values["atoll.report_writes"] == "on",
+            forwarding: Forwarding::from_setting(&values["atoll.forwarding"]),
+            small_plans: values["atoll.small_plans"] == "on",
+            allows_batches: values["atoll.executor"] != "rows",
+            cache_ttl: parse_duration(&values["atoll.cache_ttl"]),
+        }
+    }
+}
+
+impl Settings {
+    /// Creates the settings with their default values.
+    pub(crate) fn new(lock_timeout: Duration, synchronous_commit: bool) -> Self {
+        let mut values: BTreeMap<&'static str, String> =
+            BUILTIN_SETTINGS.iter().map(|(k, v)| (*k, (*v).to_owned())).collect();
+        values.insert("lock_timeout", format_duration(lock_timeout));
+        values.insert("synchronous_commit", if synchronous_commit { "on" } else { "off" }.into());
+        Settings {
+            defaults: values.clone(),
+            parsed: ParsedSettings::of(&values),
+            identity: Identity::of(&values["session_authorization"]),
+            values,
+            custom: BTreeMap::new(),
+            changed: vec![],
+            clock: ClockChange::default(),
+            saved_by_local: BTreeMap::new(),
+        }
+    }
+
+    fn canonical(name: &str) -> Result<SettingName> {
+        if let Some((builtin_name, _)) = BUILTIN_SETTINGS.iter().find(|(k, _)| k.eq_ignore_ascii_case(name)) {
+            return Ok(SettingName::Builtin(builtin_name));
+        }
+        // The `atoll.` prefix is reserved, so that a misspelled name is reported.
+        match name.split_once('.') {
+            Some((prefix, rest)) if !prefix.is_empty() && !rest.is_empty() && !prefix.eq_ignore_ascii_case("atoll") => {
+                Ok(SettingName::Custom(name.to_lowercase()))
+            }
+            _ => Err(unrecognized(name)),
+        }
+    }
+
+    /// Returns the value of a setting.
+    ///
+    /// # Errors
+    /// `UndefinedObject`.
+    pub(crate) fn get(&self, name: &str) -> Result<&str> {
+        match Self::canonical(name)? {
+            SettingName::Builtin(name) => Ok(&self.values[name]),
+            SettingName::Custom(custom) => {
+                self.custom.get(&custom).map(String::as_str).ok_or_else(|| unrecognized(name))
+            }
+        }
+    }
+
+    /// Returns the name of a setting as SHOW displays it.
+    pub(crate) fn display_name(name: &str) -> String {
+        match Self::canonical(name) {
+            Ok(SettingName::Builtin(builtin_name)) => builtin_name.to_owned(),
+            Ok(SettingName::Custom(custom)) => custom,
+            Err(_) => name.to_owned(),
+        }
+    }
+
+    /// Returns all built-in settings, sorted by name.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        self.values.iter().map(|(k, v)| (*k, v.as_str()))
+    }
+
+    /// Sets a setting, or resets it to its default if `value` is `None`.
+    ///
+    /// # Errors
+    /// `UndefinedObject`, or `InvalidParameterValue` for a value that Atoll does not support.
+    pub(crate) fn set(&mut self, name: &str, value: Option<&str>) -> Result<()> {
+        match Self::canonical(name)? {
+            SettingName::Builtin(SESSION_CLOCK) => self.clock.set(value)?,
+            SettingName::Builtin(name) => {
+                let value = match value {
+                    None if READ_ONLY_SETTINGS.contains(&name) => return Err(read_only_error(name)),
+                    None => self.defaults[name].clone(),
+                    Some(v) => validate(name, v, self.date_style())?,
+                };
+                self.put(name, value);
+                self.saved_by_local.remove(name);
+            }
+            SettingName::Custom(name) => {
+                self.saved_by_local.remove(&name);
+                self.put_custom(name, value.map(str::to_owned).or(Some(String::new())))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets a setting until the transaction ends.
+    ///
+    /// # Errors
+    /// The same errors as [`Settings::set`].
+    pub(crate) fn set_local(&mut self, name: &str, value: Option<&str>) -> Result<()> {
+        let (name, before) = match Self::canonical(name)? {
+            SettingName::Builtin(name) => (name.to_owned(), Some(self.values[name].clone())),
+            SettingName::Custom(name) => {
+                let before = self.custom.get(&name).cloned();
+                (name, before)
+            }
+        };
+        let before = self.saved_by_local.get(&name).cloned().unwrap_or(before);
+        self.set(&name, value)?;
+        self.saved_by_local.insert(name, before);
+        Ok(())
+    }
+
+    /// Restores the values that SET LOCAL overrode. Call it when the transaction ends.
+    pub(crate) fn end_local(&mut self) {
+        for (name, value) in std::mem::take(&mut self.saved_by_local) {
+            match (Self::canonical(&name), value) {
+                (Ok(SettingName::Builtin(name)), Some(value)) => self.put(name, value),
+                (Ok(SettingName::Custom(name)), value) => {
+                    // Restoring an earlier value cannot exceed the limit.
+                    let _ = self.put_custom(name, value);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns true if SET LOCAL has changed any setting.
+    pub(crate) fn has_local(&self) -> bool {
+        !self.saved_by_local.is_empty()
+    }
+
+    /// Restores the settings from an earlier copy.
+    pub(crate) fn restore(&mut self, before: &Settings) {
+        for (name, value) in &before.values {
+            self.put(name, value.clone());
+        }
+        self.custom.clone_from(&before.custom);
+        self.saved_by_local.clone_from(&before.saved_by_local);
+    }
+
+    fn put(&mut self, name: &'static str, value: String) {
+        if self.values.get(name) != Some(&value) {
+            if name == "role" {
+                self.identity.current_user = match value.as_str() {
+                    "none" => self.identity.session_user.clone(),
+                    role => role.into(),
+                };
+            }
+            self.values.insert(name, value);
+            if matches!(name, "TimeZone" | "DateStyle") {
+                // Stored values have already been validated.
+                let zone = Zone::parse_setting(&self.values["TimeZone"]).unwrap_or_default();
+                self.identity.zone = zone.with_dates(self.date_style());
+            }
+            self.changed.push(name);
+            self.parsed = ParsedSettings::of(&self.values);
+        }
+    }
+
+    fn date_style(&self) -> DateStyle {
+        DateStyle::default().set(&self.values["DateStyle"]).unwrap_or_default()
+    }
+
+    fn put_custom(&mut self, name: String, value: Option<String>) -> Result<()> {
+        match value {
+            None => {
+                self.custom.remove(&name);
+            }
+            Some(_) if self.custom.len() >= MAX_CUSTOM_SETTINGS && !self.custom.contains_key(&name) => {
+                return Err(Error::new(
+                    ErrorKind::ProgramLimit,
+                    format!("session cannot have more than {MAX_CUSTOM_SETTINGS} custom settings"),
+                ));
+            }
+            Some(value) => {
+                self.custom.insert(name, value);
+            }
+        }
+        Ok(())
+    }
+
+    /// Executes RESET ALL. As in PostgreSQL, the role is not reset.
+    pub(crate) fn reset(&mut self) {
+        for (name, value) in self.defaults.clone() {
+            if !ROLE_SETTINGS.contains(&name) {
+                self.put(name, value);
+            }
+        }
+        self.custom.clear();
+        self.clock.reset();
+        self.saved_by_local.retain(|name, _| ROLE_SETTINGS.contains(&name.as_str()));
+    }
+
+    pub(crate) fn request_id(&self) -> Option<&str> {
+        self.parsed.has_request_id.then(|| self.values["atoll.request_id"].as_str())
+    }
+
+    pub(crate) fn reports_writes(&self) -> bool {
+        self.parsed.reports_writes
+    }
+
+    /// Returns the session's identity.
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Sets the current role, or resets it to the session user if `role` is `None`. The caller must have checked
+    /// membership.
+    pub(crate) fn set_role(&mut self, role: Option<&str>, superuser: bool, local: bool) {
+        let superuser = if superuser { "on" } else { "off" };
+        for (name, value) in ROLE_SETTINGS.into_iter().zip([role.unwrap_or("none"), superuser]) {
+            if local {
+                let before = Some(self.values[name].clone());
+                self.saved_by_local.entry(name.into()).or_insert(before);
+            } else {
+                self.saved_by_local.remove(name);
+            }
+            self.put(name, value.into());
+        }
+    }
+
+    /// Sets the session user and its superuser flag, without validation.
+    pub(crate) fn set_session_user(&mut self, user: &str, superuser: bool) {
+        self.set_value_and_default("session_authorization", user);
+        self.set_value_and_default("is_superuser", if superuser { "on" } else { "off" });
+        self.identity = Identity::of(user);
+    }
+
+    /// Makes the current values the defaults for RESET. Call it after applying the startup settings.
+    pub(crate) fn save_as_defaults(&mut self) {
+        self.defaults.clone_from(&self.values);
+        self.changed.clear();
+    }
+
+    fn set_value_and_default(&mut self, name: &'static str, value: &str) {
+        self.values.insert(name, value.to_owned());
+        self.defaults.insert(name, value.to_owned());
+    }
+
+    /// Returns the settings to report to the client at startup.
+    pub(crate) fn reported(&self) -> Vec<(String, String)> {
+        REPORTED_SETTINGS.iter().map(|k| ((*k).to_owned(), self.values[k].clone())).collect()
+    }
+
+    /// Returns true if there may be changes to report to the client.
+    pub(crate) fn has_changed(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    /// Returns the reportable settings that have changed since the last call.
+    pub(crate) fn take_changed(&mut self) -> Vec<(String, String)> {
+        let changed = std::mem::take(&mut self.changed);
+        changed
+            .into_iter()
+            .filter(|k| REPORTED_SETTINGS.contains(k))
+            .map(|k| (k.to_owned(), self.values[k].clone()))
+            .collect()
+    }
+
+    /// Returns `lock_timeout`.
+    pub(crate) fn lock_timeout(&self) -> Duration {
+        self.parsed.lock_timeout
+    }
+
+    /// Returns `statement_timeout`. Zero means no timeout.
+    pub(crate) fn statement_timeout(&self) -> Duration {
+        self.parsed.statement_timeout
+    }
+
+    /// Returns the options of new transactions.
+    pub(crate) fn transaction_options(&self) -> BranchOptions {
+        let ParsedSettings { isolation, read_only, lock_timeout, synchronous_commit, read_consistency, .. } =
+            self.parsed;
+        BranchOptions { isolation, read_only, lock_timeout, synchronous_commit, read_consistency }
+    }
+
+    /// Returns the consistency of multi-site reads in new transactions.
+    pub(crate) fn read_consistency(&self) -> ReadConsistency {
+        self.parsed.read_consistency
+    }
+
+    /// Returns how statements that use other nodes' rows are handled.
+    pub(crate) fn forwarding(&self) -> Forwarding {
+        self.parsed.forwarding
+    }
+
+    /// Returns the session's result cache TTL. Zero disables the cache, and `None` defers to each table's setting.
+    pub(crate) fn cache_ttl(&self) -> Option<Duration> {
+        self.parsed.cache_ttl
+    }
+
+    /// Returns true if queries that read few rows may use the fast path.
+    pub(crate) fn small_plans(&self) -> bool {
+        self.parsed.small_plans
+    }
+
+    /// Returns false if `atoll.executor` has turned the batch executor off.
+    pub(crate) fn allows_batches(&self) -> bool {
+        self.parsed.allows_batches
+    }
+}
+
+fn unrecognized(name: &str) -> Error {
+    Error::new(ErrorKind::UndefinedObject, format!("unrecognized configuration parameter \"{name}\""))
+}

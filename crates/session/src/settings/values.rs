@@ -1,0 +1,148 @@
+//! Validates, parses and formats the values of settings.
+//!
+//! Invariant: a validated value is in the form that SHOW returns.
+
+use super::builtin::{BUILTIN_SETTINGS, READ_ONLY_SETTINGS};
+use atoll_model::text::{DateStyle, parse_bool};
+use atoll_model::{Error, ErrorKind, Result, Zone};
+use atoll_ports::site::{BranchOptions, Isolation};
+use std::time::Duration;
+
+/// How a forwarded statement is handled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Forwarding {
+    /// The statement succeeds.
+    #[default]
+    On,
+    /// The statement succeeds with a notice.
+    Notice,
+    /// The statement fails.
+    Off,
+}
+
+impl Forwarding {
+    /// Parses the setting's value.
+    pub(super) fn from_setting(name: &str) -> Forwarding {
+        match name {
+            "notice" => Forwarding::Notice,
+            "off" => Forwarding::Off,
+            _ => Forwarding::On,
+        }
+    }
+}
+
+/// Validates a value of a built-in setting. A new `DateStyle` keeps the parts of `date_style` that it omits.
+pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -> Result<String> {
+    let invalid =
+        || Error::new(ErrorKind::InvalidParameterValue, format!("invalid value for parameter \"{name}\": \"{value}\""));
+    let lower = value.to_ascii_lowercase();
+    let require_one_of =
+        |allowed: &[&str]| allowed.contains(&lower.as_str()).then(|| value.to_owned()).ok_or_else(invalid);
+    match name {
+        // As in PostgreSQL, only the letters and digits of an encoding name are significant.
+        "client_encoding" => match lower.replace(|c: char| !c.is_ascii_alphanumeric(), "").as_str() {
+            "utf8" | "unicode" => Ok("UTF8".into()),
+            // No conversion is performed, so the input must still be valid UTF-8.
+            "sqlascii" => Ok("SQL_ASCII".into()),
+            _ => Err(invalid().hint("Only the UTF8 client encoding is supported.")),
+        },
+        "TimeZone" => Zone::parse_setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid()),
+        "DateStyle" => date_style.set(value).map(|style| style.to_string()).ok_or_else(invalid),
+        "IntervalStyle" => require_one_of(&["postgres"]),
+        "bytea_output" => require_one_of(&["hex"]),
+        "standard_conforming_strings" => require_one_of(&["on", "true", "1", "yes"]).map(|_| "on".into()),
+        "atoll.cache_ttl" if lower == "tables" => Ok(lower),
+        "atoll.request_id" if value.len() > 255 => Err(invalid().detail("A request ID can be at most 255 bytes long.")),
+        "atoll.report_writes" => Ok(if parse_bool(value).map_err(|_| invalid())? { "on" } else { "off" }.into()),
+        "atoll.executor" => require_one_of(&["auto", "rows"]).map(|_| lower.clone()),
+        "atoll.forwarding" => require_one_of(&["on", "notice", "off"]).map(|_| lower.clone()),
+        "atoll.small_plans" => require_one_of(&["on", "off"]).map(|_| lower.clone()),
+        "atoll.read_consistency" => require_one_of(&["site", "cluster", "follower"]).map(|_| lower.clone()),
+        "default_transaction_isolation" | "transaction_isolation" => {
+            isolation(&lower).map(|_| lower.clone()).ok_or_else(invalid)
+        }
+        "lock_timeout"
+        | "statement_timeout"
+        | "atoll.cache_ttl"
+        | "idle_in_transaction_session_timeout"
+        | "deadlock_timeout" => parse_duration(&lower).map(format_duration).ok_or_else(invalid),
+        "synchronous_commit" => match lower.as_str() {
+            "on" | "off" | "local" | "remote_write" | "remote_apply" => Ok(lower),
+            "true" | "yes" | "1" => Ok("on".into()),
+            "false" | "no" | "0" => Ok("off".into()),
+            _ => Err(invalid()),
+        },
+        // SET is rejected. RESET does not reach this point and is allowed, because the value is always the session
+        // user.
+        "session_authorization" => Err(read_only_error(name)),
+        _ if READ_ONLY_SETTINGS.contains(&name) => Err(read_only_error(name)),
+        // Changing the role needs a membership check against the catalog. See [`Settings::set_role`].
+        "role" => {
+            Err(Error::unsupported("parameter \"role\" cannot be set in this context").hint("Use SET ROLE instead."))
+        }
+        // A setting whose default is `on` or `off` is a Boolean.
+        _ if BUILTIN_SETTINGS.iter().any(|(k, v)| *k == name && matches!(*v, "on" | "off")) => match lower.as_str() {
+            "on" | "true" | "yes" | "1" | "t" | "y" => Ok("on".into()),
+            "off" | "false" | "no" | "0" | "f" | "n" => Ok("off".into()),
+            _ => Err(invalid().hint("The parameter requires a Boolean value.")),
+        },
+        _ => Ok(value.to_owned()),
+    }
+}
+
+/// Parses the name of an isolation level.
+pub(crate) fn isolation(name: &str) -> Option<Isolation> {
+    Some(match name {
+        "read committed" | "read uncommitted" => Isolation::ReadCommitted,
+        "repeatable read" => Isolation::RepeatableRead,
+        "serializable" => Isolation::Serializable,
+        _ => return None,
+    })
+}
+
+/// Returns the value of a setting that reflects a transaction's mode, or `None` for any other setting.
+pub(crate) fn mode(options: &BranchOptions, name: &str) -> Option<&'static str> {
+    match name.to_ascii_lowercase().as_str() {
+        "transaction_isolation" => Some(match options.isolation {
+            Isolation::ReadCommitted => "read committed",
+            Isolation::RepeatableRead => "repeatable read",
+            Isolation::Serializable => "serializable",
+        }),
+        "transaction_read_only" => Some(if options.read_only { "on" } else { "off" }),
+        _ => None,
+    }
+}
+
+pub(super) fn read_only_error(name: &str) -> Error {
+    Error::new(ErrorKind::CantChangeParameter, format!("parameter \"{name}\" cannot be changed"))
+}
+
+/// Formats a duration as SHOW does, in the largest unit that gives a whole number.
+pub(super) fn format_duration(duration: Duration) -> String {
+    let ms = duration.as_millis();
+    match ms {
+        0 => "0".into(),
+        _ if ms.is_multiple_of(86_400_000) => format!("{}d", ms / 86_400_000),
+        _ if ms.is_multiple_of(3_600_000) => format!("{}h", ms / 3_600_000),
+        _ if ms.is_multiple_of(60_000) => format!("{}min", ms / 60_000),
+        _ if ms.is_multiple_of(1000) => format!("{}s", ms / 1000),
+        _ => format!("{ms}ms"),
+    }
+}
+
+pub(super) fn parse_duration(text: &str) -> Option<Duration> {
+    let text = text.trim();
+    let split = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at(split);
+    let number: f64 = number.parse().ok()?;
+    let seconds = match unit.trim() {
+        "" | "ms" => number / 1000.0,
+        "us" => number / 1e6,
+        "s" => number,
+        "min" => number * 60.0,
+        "h" => number * 3600.0,
+        "d" => number * 86400.0,
+        _ => return None,
+    };
+    Duration::try_from_secs_f64(seconds).ok()
+}

@@ -1,0 +1,129 @@
+//! The state that all sessions of a node share: the cluster, the caches, the statistics and the session registry.
+//!
+//! Invariant: a cache entry that is keyed by a catalog's address keeps that catalog alive, so the address stays unique.
+
+mod activity;
+mod plans;
+mod result_encoding;
+mod results;
+
+pub(crate) use activity::ActivityHandle;
+pub(crate) use plans::{MAX_STATEMENT_BYTES, PlanCache, PlanKey};
+pub(crate) use results::{CacheLookup, ResultKey};
+
+use crate::job_state::Jobs;
+use crate::settings::Settings;
+use crate::stats::StatementStats;
+use activity::Sessions;
+use atoll_model::{Blob, Catalog, Error, ErrorKind, Result};
+use atoll_ports::cluster::Cluster;
+use atoll_ports::objects::ObjectStore;
+use atoll_ports::services::Services;
+use atoll_ports::session::ObjectStoreRef;
+use atoll_query::broker::ExternalServices;
+use atoll_query::read::{Engine, PartialAggregateCache, Workspace};
+use atoll_query::schema::Definitions;
+use results::ResultCache;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// Maximum number of catalogs whose definitions are cached.
+const MAX_CATALOGS: u64 = 64;
+
+/// Configuration of the SQL engine.
+#[derive(Clone, Debug)]
+pub struct EngineOptions {
+    /// The default for `lock_timeout`.
+    pub lock_timeout: Duration,
+    /// The default for `synchronous_commit`.
+    pub synchronous_commit: bool,
+    /// Maximum number of bound statements in the shared plan cache.
+    pub plan_cache_size: usize,
+    /// Capacity of the result cache in bytes.
+    pub result_cache_bytes: u64,
+    /// True if statement statistics are collected.
+    pub statistics: bool,
+}
+
+/// State shared by all sessions.
+pub(crate) struct EngineShared {
+    pub(crate) cluster: Arc<dyn Cluster>,
+    pub(crate) jobs: Jobs,
+    pub(crate) external: ExternalServices,
+    /// The runtime for long-running work.
+    pub(crate) workers: OnceLock<Handle>,
+    pub(crate) partial_aggregates: Arc<PartialAggregateCache>,
+    pub(crate) read_engine: Arc<Engine>,
+    pub(crate) plans: PlanCache,
+    pub(crate) result_cache: ResultCache,
+    pub(crate) sessions: Sessions,
+    pub(crate) statement_stats: Arc<StatementStats>,
+    options: EngineOptions,
+    /// The binder's view of each catalog, by the catalog's address.
+    definitions: moka::sync::Cache<usize, Arc<Definitions>>,
+}
+
+impl EngineShared {
+    pub(crate) fn new(
+        cluster: Arc<dyn Cluster>,
+        workspace: Workspace,
+        options: EngineOptions,
+        services: Option<Arc<dyn Services>>,
+    ) -> Self {
+        EngineShared {
+            jobs: Jobs::default(),
+            external: ExternalServices(services),
+            workers: OnceLock::new(),
+            partial_aggregates: Arc::new(PartialAggregateCache::new(options.result_cache_bytes)),
+            read_engine: Arc::new(Engine::new(cluster.clone(), workspace)),
+            plans: PlanCache::new(options.plan_cache_size),
+            result_cache: ResultCache::new(options.result_cache_bytes),
+            sessions: Sessions::default(),
+            statement_stats: StatementStats::new(options.statistics),
+            definitions: moka::sync::Cache::new(MAX_CATALOGS),
+            cluster,
+            options,
+        }
+    }
+
+    /// Returns the object store that holds blob data.
+    ///
+    /// # Errors
+    /// `NotSupported`, `InvalidParameterValue`, `UndefinedObject`.
+    pub(crate) fn objects(&self, location: ObjectStoreRef<'_>) -> Result<Arc<dyn ObjectStore>> {
+        let services = self.external.services()?;
+        let catalog = self.cluster.catalog();
+        let object_site = catalog.object_store();
+        match location {
+            ObjectStoreRef::Site(None) if !self.cluster.nodes().is_empty() => {
+                // Blobs in local files would not be accessible to the other nodes.
+                Err(Error::unsupported("storing blobs in a cluster requires an object store").hint(
+                    "Create one with CREATE SITE media ENGINE s3 OPTIONS (url 'https://host/bucket', access_key '...', \
+secret_key '...').",
+                ))
+            }
+            ObjectStoreRef::Site(site) => services.objects(site),
+            ObjectStoreRef::Blob(Blob { site: None, .. }) => services.objects(None),
+            ObjectStoreRef::Blob(Blob { site: Some(name), .. }) => {
+                match object_site.filter(|site| site.name == *name) {
+                    Some(site) => services.objects(Some(site)),
+                    None => Err(Error::new(ErrorKind::UndefinedObject, format!("site \"{name}\" does not exist"))
+                        .detail("The blob's data is stored at that site.")),
+                }
+            }
+        }
+    }
+
+    /// Returns the binder's view of a catalog.
+    pub(crate) fn definitions(&self, catalog: &Arc<Catalog>) -> Arc<Definitions> {
+        self.definitions.get_with(Arc::as_ptr(catalog).addr(), || Arc::new(Definitions::new(catalog.clone())))
+    }
+
+    /// Returns the settings of a new session, before those that the client requests.
+    pub(crate) fn default_settings(&self, user: &str, superuser: bool) -> Settings {
+        let mut settings = Settings::new(self.options.lock_timeout, self.options.synchronous_commit);
+        settings.set_session_user(user, superuser);
+        settings
+    }
+}

@@ -1,0 +1,94 @@
+//! The shared plan cache, which lets sessions reuse statements that another session has bound and optimized.
+//!
+//! Invariants: an entry's key includes the latest committed catalog, the user and role, and the declared parameter
+//! types. Statements that see uncommitted DDL are never shared. A new catalog empties the cache.
+
+use atoll_model::{Catalog, SqlType};
+use atoll_ports::session::{Parsed, Prepared};
+use atoll_query::access::Identity;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Maximum length of a cached statement in bytes. This bounds the memory of an entry.
+pub(crate) const MAX_STATEMENT_BYTES: usize = 16 << 10;
+
+/// The key of a plan cache entry.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) struct PlanKey {
+    catalog: usize,
+    identity: Identity,
+    sql: Arc<str>,
+    declared_types: Vec<Option<SqlType>>,
+}
+
+/// The cache of bound statements.
+pub(crate) struct PlanCache {
+    /// Each entry keeps its catalog alive, so that no other catalog can have the same address.
+    entries: moka::sync::Cache<PlanKey, (Arc<Catalog>, Arc<Prepared>)>,
+    /// Syntax trees of single parameterized statements, which are likely to recur.
+    syntax_trees: moka::sync::Cache<String, Parsed>,
+    /// The address of the catalog that the entries belong to.
+    catalog: AtomicUsize,
+}
+
+fn is_likely_to_recur(sql: &str) -> bool {
+    sql.len() <= MAX_STATEMENT_BYTES && sql.contains("$1")
+}
+
+impl PlanCache {
+    /// Creates a cache that holds at most `capacity` statements.
+    pub(crate) fn new(capacity: usize) -> Self {
+        PlanCache {
+            syntax_trees: moka::sync::Cache::new(capacity as u64),
+            entries: moka::sync::Cache::new(capacity as u64),
+            catalog: AtomicUsize::new(0),
+        }
+    }
+
+    /// Returns the cached syntax tree for a statement text.
+    pub(crate) fn parsed(&self, sql: &str) -> Option<Parsed> {
+        is_likely_to_recur(sql).then(|| self.syntax_trees.get(sql))?
+    }
+
+    /// Caches the syntax tree of a single statement if it is likely to recur.
+    pub(crate) fn insert_parsed(&self, sql: &str, statement: &Parsed) {
+        if is_likely_to_recur(sql) {
+            self.syntax_trees.insert(sql.to_owned(), statement.clone());
+        }
+    }
+
+    /// Returns the cache key for a statement, or `None` if it cannot be shared.
+    pub(crate) fn key(
+        &self,
+        catalog: &Arc<Catalog>,
+        published: &Arc<Catalog>,
+        identity: &Identity,
+        sql: &Arc<str>,
+        declared: &[Option<SqlType>],
+    ) -> Option<PlanKey> {
+        if !Arc::ptr_eq(catalog, published) || sql.len() > MAX_STATEMENT_BYTES {
+            return None;
+        }
+        let address = Arc::as_ptr(catalog) as usize;
+        if self.catalog.load(Ordering::Relaxed) != address {
+            self.catalog.store(address, Ordering::Relaxed);
+            self.entries.invalidate_all();
+        }
+        Some(PlanKey {
+            catalog: address,
+            identity: identity.clone(),
+            sql: sql.clone(),
+            declared_types: declared.to_vec(),
+        })
+    }
+
+    /// Returns the cached bound statement.
+    pub(crate) fn get(&self, key: &PlanKey) -> Option<Arc<Prepared>> {
+        self.entries.get(key).map(|(_, prepared)| prepared)
+    }
+
+    /// Caches a bound statement.
+    pub(crate) fn insert(&self, key: PlanKey, catalog: &Arc<Catalog>, prepared: &Arc<Prepared>) {
+        self.entries.insert(key, (catalog.clone(), prepared.clone()));
+    }
+}

@@ -1,0 +1,140 @@
+//! The context of a running statement: its transaction, and its view of the session.
+//!
+//! Invariant: names are resolved in the transaction's current catalog, so a statement sees its own DDL.
+
+mod advisory;
+mod cancel;
+mod locate;
+mod named;
+mod state;
+mod view;
+
+pub(crate) use cancel::{cancellable, interrupted};
+pub(crate) use state::SessionState;
+pub(crate) use view::SessionView;
+
+use crate::privileges::{self, AuthorizationContext};
+use crate::settings::Settings;
+use crate::shared::EngineShared;
+use atoll_model::{Catalog, RelationId, Result};
+use atoll_ports::cluster::Transaction;
+use atoll_ports::session::{BatchStream, Execution, Notice};
+use atoll_query::access::Identity;
+use atoll_query::clock;
+use atoll_query::read::Interrupt;
+use atoll_query::row::{self, BindOptions, RowPlan, RunContext};
+use atoll_query::schema::Definitions;
+use atoll_sql::syntax::tree::Dml;
+use atoll_sql::types::Datum;
+use std::sync::Arc;
+
+/// The context of a running statement.
+#[derive(Clone)]
+pub(crate) struct StatementContext {
+    pub(crate) shared: Arc<EngineShared>,
+    pub(crate) txn: Arc<dyn Transaction>,
+    pub(crate) view: Arc<SessionView>,
+}
+
+impl StatementContext {
+    pub(crate) fn new(view: SessionView) -> Self {
+        StatementContext { shared: view.session.shared.clone(), txn: view.txn.clone(), view: Arc::new(view) }
+    }
+
+    pub(crate) fn identity(&self) -> &Identity {
+        self.view.settings.identity()
+    }
+
+    pub(crate) fn settings(&self) -> &Arc<Settings> {
+        &self.view.settings
+    }
+
+    /// Returns the transaction's current catalog.
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        self.txn.catalog()
+    }
+
+    /// Returns the binder's view of the transaction's current catalog.
+    pub(crate) fn definitions(&self) -> Arc<Definitions> {
+        self.shared.definitions(&self.catalog())
+    }
+
+    /// Returns the catalogs against which privileges are checked.
+    pub(crate) fn authorization(&self) -> AuthorizationContext {
+        self.view.authorization_context()
+    }
+
+    /// Sends a notice to the client.
+    pub(crate) fn notice(&self, notice: Notice) {
+        self.view.session.notices.lock().push(notice);
+    }
+
+    /// Returns a context with other settings, which may include another role.
+    pub(crate) fn with_settings(&self, settings: Arc<Settings>) -> StatementContext {
+        StatementContext::new(SessionView { settings, ..SessionView::clone(&self.view) })
+    }
+
+    /// Returns the context for the executors. The statement's timeout starts now.
+    pub(crate) fn run_context(&self) -> RunContext {
+        let settings = self.settings();
+        RunContext {
+            engine: self.shared.read_engine.clone(),
+            txn: self.txn.clone(),
+            cluster: self.shared.cluster.clone(),
+            session: self.view.clone(),
+            interrupt: Interrupt::new(self.view.session.canceller.clone(), settings.statement_timeout()),
+            started_at: clock::now(),
+            allows_batches: settings.allows_batches(),
+            external: self.shared.external.clone(),
+            input: None,
+            small_plans: settings.small_plans(),
+            workers: self.shared.workers.get().cloned(),
+            partials: None,
+        }
+    }
+
+    /// Binds a query or a change. Privileges are not checked.
+    pub(crate) fn bind(&self, statement: &Dml, options: BindOptions<'_>) -> Result<Arc<RowPlan>> {
+        RowPlan::bind(statement, &self.definitions(), self.identity(), options).map(Arc::new)
+    }
+
+    /// Checks that the current role may run a plan.
+    ///
+    /// # Errors
+    /// `InsufficientPrivilege`.
+    pub(crate) fn authorize(&self, plan: &RowPlan) -> Result<()> {
+        privileges::check_accesses(
+            plan.accesses(),
+            &plan.definitions,
+            &self.authorization(),
+            &self.identity().current_user,
+        )
+    }
+
+    /// Runs a plan. A result that is returned as a stream is [cancellable](Self::cancellable).
+    pub(crate) async fn execute(&self, plan: &Arc<RowPlan>, parameters: Vec<Datum>) -> Result<Execution> {
+        Ok(match row::run(plan, self.run_context(), parameters).await? {
+            Execution::Batches { columns, schema, stream, tag } => {
+                Execution::Batches { columns, schema, stream: self.cancellable(stream), tag }
+            }
+            other => other,
+        })
+    }
+
+    /// Runs a read-only query and collects its rows.
+    pub(crate) async fn rows(&self, plan: &Arc<RowPlan>, parameters: &[Datum]) -> Result<Vec<Vec<Datum>>> {
+        row::query_rows(plan, &self.run_context(), parameters).await
+    }
+
+    /// Wraps a stream so that it fails on a cancel request or when `statement_timeout` expires.
+    pub(crate) fn cancellable(&self, stream: BatchStream) -> BatchStream {
+        cancellable(stream, self.view.session.canceller.clone(), self.settings().statement_timeout())
+    }
+
+    /// Copies the session's `currval` of a sequence to the sequence that replaces it.
+    pub(crate) fn carry_over_currval(&self, old: RelationId, new: RelationId) {
+        let mut values = self.view.session.sequences.lock();
+        let current = values.by_sequence.get(&old).copied();
+        values.by_sequence.extend(current.map(|value| (new, value)));
+    }
+}

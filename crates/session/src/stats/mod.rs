@@ -1,0 +1,303 @@
+//! Statistics on the statements and endpoints that ran on this node: call counts, durations, and the replicas used.
+//!
+//! Invariant: a statement's constants are not stored, and statements that differ only in constants share an entry. Only
+//! the [`MAX_STATEMENTS`] most recently run statements are retained.
+
+mod calls;
+mod history;
+
+use arrow_array::RecordBatch;
+use atoll_model::{Catalog, FragmentId, RelationId, Result, SiteId};
+use atoll_ports::cluster::{ReplicaAccess, Transaction};
+use atoll_ports::session::{BatchStream, Execution};
+use atoll_query::access::{FilterColumns, StatementTotals, Totals};
+use atoll_query::clock;
+use atoll_query::row::RowPlan;
+use atoll_sql::syntax;
+use calls::{Call, CallStats};
+use futures::{Stream, StreamExt};
+use history::History;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+/// Maximum number of statements tracked.
+const MAX_STATEMENTS: usize = 5000;
+/// Maximum length in bytes of a statement whose constants are normalized, and of any stored text.
+const MAX_TEXT_BYTES: usize = 16 << 10;
+
+/// The collector of statement, endpoint and replica statistics.
+#[derive(Default)]
+pub(crate) struct StatementStats {
+    pub(crate) is_disabled: bool,
+    /// Statement entries by user and normalized text.
+    statements: Mutex<HashMap<(String, String), Arc<StatementEntry>>>,
+    endpoints: Mutex<BTreeMap<RelationId, CallStats>>,
+    /// The number of statements that have read and written each replica.
+    replica_counts: Mutex<BTreeMap<(FragmentId, SiteId), [u64; 2]>>,
+    pub(crate) history: History,
+}
+
+/// The statistics of one statement.
+struct StatementEntry {
+    stats: CallStats,
+    filter_columns: Vec<FilterColumns>,
+}
+
+/// Remembers the entry of a bound statement, so that its text is normalized only once.
+#[derive(Default)]
+pub(crate) struct StatsSlot(Mutex<Weak<StatementEntry>>);
+
+/// One execution of a query or a change.
+pub(crate) struct StatementRun<'a> {
+    pub(crate) slot: &'a StatsSlot,
+    pub(crate) sql: &'a str,
+    pub(crate) plan: &'a RowPlan,
+    pub(crate) user: &'a str,
+    pub(crate) txn: Option<&'a Arc<dyn Transaction>>,
+    /// Receives the replicas that the statement has used.
+    pub(crate) replica_usage: Option<&'a ReplicaUsage>,
+    pub(crate) started_at: Instant,
+}
+
+impl StatementStats {
+    /// Creates the statistics collector. If `enabled` is false, it records nothing.
+    pub(crate) fn new(enabled: bool) -> Arc<StatementStats> {
+        Arc::new(StatementStats { is_disabled: !enabled, ..StatementStats::default() })
+    }
+
+    fn entry_for(
+        &self,
+        user: &str,
+        text: String,
+        filter_columns: impl FnOnce() -> Vec<FilterColumns>,
+    ) -> Arc<StatementEntry> {
+        let key = (user.into(), text);
+        let mut entries = self.statements.lock();
+        if entries.len() >= MAX_STATEMENTS && !entries.contains_key(&key) {
+            // Evict the least recently run tenth of the entries.
+            let mut last_run_times: Vec<i64> = entries.values().map(|entry| entry.stats.last()).collect();
+            last_run_times.sort_unstable();
+            let oldest = last_run_times[last_run_times.len() / 10];
+            entries.retain(|_, entry| entry.stats.last() > oldest);
+        }
+        entries
+            .entry(key)
+            .or_insert_with(|| {
+                Arc::new(StatementEntry { stats: CallStats::default(), filter_columns: filter_columns() })
+            })
+            .clone()
+    }
+
+    /// Resets all statistics except the history.
+    pub(crate) fn clear(&self) {
+        // Reset the entries instead of removing them, because running statements would keep updating the removed ones.
+        self.statements.lock().values().for_each(|entry| _ = entry.stats.take());
+        self.endpoints.lock().clear();
+        self.replica_counts.lock().clear();
+    }
+
+    /// Removes the statistics of replicas and endpoints that are not in `catalog`.
+    pub(crate) fn retain(&self, catalog: &Catalog) {
+        let fragments = catalog.tables.values().flat_map(|table| &table.fragments);
+        let replicas: HashSet<_> =
+            fragments.flat_map(|fragment| fragment.all_replicas().map(|site| (fragment.id, site))).collect();
+        self.replica_counts.lock().retain(|replica, _| replicas.contains(replica));
+        self.endpoints.lock().retain(|id, _| catalog.endpoints.contains_key(id));
+    }
+
+    /// Returns the statistics of all statements. The text is hidden for users that `is_visible` rejects.
+    pub(crate) fn statements(&self, is_visible: impl Fn(&str) -> bool) -> Vec<StatementTotals> {
+        let totals = |((user, normalized_text), entry): (&(String, String), &Arc<StatementEntry>)| {
+            let (normalized_text, filter_columns) = if is_visible(user) {
+                (normalized_text.clone(), entry.filter_columns.clone())
+            } else {
+                ("<insufficient privilege>".to_owned(), vec![])
+            };
+            StatementTotals { user: user.clone(), normalized_text, totals: entry.stats.totals(), filter_columns }
+        };
+        self.statements.lock().iter().map(totals).filter(|statement| statement.totals.calls > 0).collect()
+    }
+
+    pub(crate) fn endpoint_totals(&self, endpoint: RelationId) -> Totals {
+        self.endpoints.lock().get(&endpoint).map(CallStats::totals).unwrap_or_default()
+    }
+
+    pub(crate) fn replica_totals(&self, fragment: FragmentId, site: SiteId) -> [u64; 2] {
+        self.replica_counts.lock().get(&(fragment, site)).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn record_request(&self, endpoint: RelationId, duration: Duration, failed: bool) {
+        if !self.is_disabled {
+            self.endpoints
+                .lock()
+                .entry(endpoint)
+                .or_default()
+                .add(Call { duration, failed, ..Call::default() }, clock::now());
+        }
+    }
+
+    /// Records a statement's outcome. A streaming query is recorded when its stream is dropped.
+    pub(crate) fn record(self: &Arc<Self>, run: StatementRun<'_>, result: Result<Execution>) -> Result<Execution> {
+        if self.is_disabled {
+            return result;
+        }
+        let StatementRun { slot, sql, plan, user, txn, replica_usage, started_at } = run;
+        let entry = slot.0.lock().upgrade();
+        let entry = entry.unwrap_or_else(|| {
+            let filter_columns = || if plan.writes() { Vec::new() } else { plan.filter_columns() };
+            let entry = self.entry_for(user, normalized_text(sql), filter_columns);
+            *slot.0.lock() = Arc::downgrade(&entry);
+            entry
+        });
+        let mut accesses = txn.map(|txn| txn.take_replica_accesses()).unwrap_or_default();
+        let rows = match result {
+            Ok(Execution::Batches { columns, schema, stream, tag }) => {
+                let (stats, txn, call) = (self.clone(), txn.map(Arc::downgrade), Call::default());
+                let stream = CountingStream {
+                    stream,
+                    stats,
+                    entry,
+                    txn,
+                    started_at,
+                    call,
+                    accesses,
+                    replica_usage: replica_usage.cloned(),
+                }
+                .boxed();
+                return Ok(Execution::Batches { columns, schema, stream, tag });
+            }
+            Ok(Execution::Rows { ref rows, .. }) => rows.len() as u64,
+            Ok(Execution::Done { rows, .. }) => rows.unwrap_or_default(),
+            _ => 0,
+        };
+        self.add(
+            &entry,
+            Call { duration: started_at.elapsed(), failed: result.is_err(), rows, ..Call::default() },
+            &mut accesses,
+        );
+        if let Some(usage) = replica_usage {
+            *usage.lock() = accesses;
+        }
+        result
+    }
+
+    /// Records a statement that failed to parse or bind.
+    pub(crate) fn record_rejected(&self) {
+        if !self.is_disabled {
+            self.history.current.add(Call { failed: true, ..Call::default() }, 0);
+        }
+    }
+
+    fn add(&self, entry: &StatementEntry, mut call: Call, accesses: &mut Vec<ReplicaAccess>) {
+        accesses.sort_unstable();
+        accesses.dedup();
+        call.fragments = accesses.chunk_by(|a, b| a.fragment == b.fragment).count() as u64;
+        accesses.sort_unstable_by_key(|access| access.site);
+        call.sites = accesses.chunk_by(|a, b| a.site == b.site).count() as u64;
+        let now = clock::now();
+        entry.stats.add(call, now);
+        // Queries that read only system views are left out of the history.
+        if call.failed || !accesses.is_empty() {
+            self.history.current.add(call, now);
+            let mut replicas = self.replica_counts.lock();
+            accesses.iter().for_each(|access| {
+                replicas.entry((access.fragment, access.site)).or_default()[usize::from(access.writes)] += 1
+            });
+        }
+    }
+}
+
+/// The replicas used by a session's last counted statement.
+pub(crate) type ReplicaUsage = Arc<Mutex<Vec<ReplicaAccess>>>;
+
+/// A result stream that records its query's statistics when dropped.
+struct CountingStream {
+    stream: BatchStream,
+    stats: Arc<StatementStats>,
+    entry: Arc<StatementEntry>,
+    txn: Option<Weak<dyn Transaction>>,
+    started_at: Instant,
+    call: Call,
+    accesses: Vec<ReplicaAccess>,
+    replica_usage: Option<ReplicaUsage>,
+}
+
+impl Stream for CountingStream {
+    type Item = Result<RecordBatch>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = self.stream.poll_next_unpin(cx);
+        match &next {
+            Poll::Ready(Some(Ok(batch))) => self.call.rows += batch.num_rows() as u64,
+            Poll::Ready(Some(Err(_))) => self.call.failed = true,
+            _ => {}
+        }
+        next
+    }
+}
+
+impl Drop for CountingStream {
+    fn drop(&mut self) {
+        // Some scans may have started after the first rows were returned.
+        let mut accesses =
+            self.txn.as_ref().and_then(Weak::upgrade).map(|txn| txn.take_replica_accesses()).unwrap_or_default();
+        accesses.append(&mut self.accesses);
+        self.stats.add(&self.entry, Call { duration: self.started_at.elapsed(), ..self.call }, &mut accesses);
+        if let Some(usage) = &self.replica_usage {
+            *usage.lock() = accesses;
+        }
+    }
+}
+
+/// Returns a statement's text with its constants replaced by parameters.
+fn normalized_text(sql: &str) -> String {
+    let normalized = if sql.len() <= MAX_TEXT_BYTES { syntax::normalize(sql) } else { None };
+    normalized.unwrap_or_else(|| text_before_constants(sql))
+}
+
+/// Returns the start of a statement that is not normalized, such as a bulk insert.
+fn text_before_constants(sql: &str) -> String {
+    let is_number = |pair: &[u8]| pair[1].is_ascii_digit() && !pair[0].is_ascii_alphanumeric() && pair[0] != b'_';
+    let constant_offsets =
+        [sql.find(['\'', '$']), sql.to_ascii_lowercase().find("values"), sql.as_bytes().windows(2).position(is_number)];
+    let end = constant_offsets.into_iter().flatten().min().unwrap_or(sql.len());
+    let end = (0..=end.min(MAX_TEXT_BYTES)).rev().find(|offset| sql.is_char_boundary(*offset)).unwrap_or_default();
+    format!("{}…", &sql[..end])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn normalized_text_has_no_constants() {
+        assert_eq!(
+            normalized_text("SELECT a, 'secret' FROM t WHERE b = 5 AND c = $1 AND d > date '2026-01-01' LIMIT 3"),
+            "SELECT a, $2 FROM t WHERE b = $3 AND c = $1 AND d > date $4 LIMIT $5"
+        );
+        assert_eq!(normalized_text("INSERT INTO t VALUES (1, 'x', NULL)"), "INSERT INTO t VALUES ($1, $2, NULL)");
+        let rows = vec!["(1, 'secret')"; 5000].join(", ");
+        assert_eq!(normalized_text(&format!("INSERT INTO t (a, b) VALUES {rows}")), "INSERT INTO t (a, b) …");
+        assert_eq!(
+            normalized_text(&format!("DELETE FROM t2 WHERE a = 4111{}", " ".repeat(MAX_TEXT_BYTES))),
+            "DELETE FROM t2 WHERE a =…"
+        );
+    }
+
+    #[test]
+    fn retains_most_recent_statements() {
+        let stats = StatementStats::default();
+        for n in 0..MAX_STATEMENTS + 1 {
+            stats.entry_for("ann", format!("SELECT {n}"), Vec::new).stats.add(Call::default(), n as i64);
+        }
+        let rows = stats.statements(|user| user == "ann");
+        assert!(rows.len() <= MAX_STATEMENTS && rows.len() > MAX_STATEMENTS * 8 / 10, "{}", rows.len());
+        let has = |text: String| rows.iter().any(|row| row.normalized_text == text);
+        assert!(has(format!("SELECT {MAX_STATEMENTS}")) && !has("SELECT 0".to_owned()));
+        assert!(stats.statements(|_| false).iter().all(|row| row.normalized_text == "<insufficient privilege>"));
+    }
+}

@@ -1,0 +1,96 @@
+//! Tests of how a session prepares statements: parameters, error positions and catalog changes.
+
+mod world;
+
+use atoll_model::{Result, SqlType, Value};
+use atoll_ports::session::{Database, Prepared, Session, Startup};
+use std::sync::Arc;
+use world::{Client, TestResult, TestServer};
+
+async fn server_with_table() -> TestResult<(TestServer, Client)> {
+    let server = TestServer::new().await?;
+    let mut client = server.session("atoll").await?;
+    client.run("CREATE TABLE t (id bigint PRIMARY KEY); INSERT INTO t VALUES (1), (2)").await?;
+    Ok((server, client))
+}
+
+async fn connect(server: &TestServer) -> Result<Box<dyn Session>> {
+    server.engine.connect(Startup { user: "atoll".into(), process_id: 2, ..Startup::default() }).await
+}
+
+async fn prepare(session: &mut dyn Session, sql: &str) -> Result<Arc<Prepared>> {
+    let statement = session.parse(sql)?.remove(0);
+    session.prepare(statement, &[]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nested_queries_have_typed_parameters() -> TestResult {
+    let (server, mut client) = server_with_table().await?;
+    let mut session = connect(&server).await?;
+    let named = prepare(&mut *session, "PREPARE remove AS DELETE FROM t WHERE id = $1").await?;
+    session.execute(&named, vec![]).await?;
+    for sql in [
+        "EXPLAIN SELECT * FROM t WHERE id = $1",
+        "DECLARE c CURSOR WITH HOLD FOR SELECT * FROM t WHERE id = $1",
+        "COPY (SELECT * FROM t WHERE id = $1) TO STDOUT",
+        "CREATE TABLE u AS SELECT * FROM t WHERE id = $1",
+        "EXECUTE remove($1)",
+    ] {
+        let prepared = prepare(&mut *session, sql).await?;
+        assert_eq!(prepared.param_types, [SqlType::Int8], "{sql}");
+        session.execute(&prepared, vec![Value::Int8(2)]).await?;
+        session.sync(false).await?;
+    }
+    assert_eq!(client.run("SELECT * FROM t, u").await?, ["1 2"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn error_positions_refer_to_the_query_string() -> TestResult {
+    let (_server, mut client) = server_with_table().await?;
+    for prefix in ["", "/* é */ ", "SELECT 'é'; ", "EXPLAIN ", "PREPARE p AS "] {
+        let before = format!("{prefix}SELECT * FROM t WHERE id = 12345 AND ");
+        let error = client.run(&format!("{before}missing")).await.err().ok_or("the column should be unknown")?;
+        assert_eq!(error.position_in_statement(), Some(u32::try_from(before.chars().count())? + 1), "{prefix}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_committed_block_sees_new_tables() -> TestResult {
+    let (server, mut client) = server_with_table().await?;
+    client.run("BEGIN; SELECT * FROM t").await?;
+    server.session("atoll").await?.run("CREATE TABLE u AS SELECT 7 AS n").await?;
+    assert_eq!(client.run("SELECT * FROM u").await?, ["7"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rebound_statement_runs_inline_again() -> TestResult {
+    let (server, mut client) = server_with_table().await?;
+    let mut session = connect(&server).await?;
+    let prepared = prepare(&mut *session, "SELECT id FROM t WHERE id = $1").await?;
+    client.run("ALTER TABLE t ADD COLUMN n int").await?;
+    assert!(!session.can_execute_inline(&prepared));
+    session.execute(&prepared, vec![Value::Int8(1)]).await?;
+    assert!(session.can_execute_inline(&prepared));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unsupported_session_statements_are_rejected() -> TestResult {
+    let (_server, mut client) = server_with_table().await?;
+    client.run("PREPARE p (bigint) AS SELECT $1").await?;
+    for sql in [
+        "MOVE 1 IN c",
+        "EXPLAIN EXECUTE p(1)",
+        "CREATE TABLE u AS EXECUTE p(1)",
+        "EXECUTE p((SELECT max(id) FROM t))",
+        "SET work_mem FROM CURRENT",
+        "SET TRANSACTION SNAPSHOT 'x'",
+        "SHOW CREATE TABLE t",
+    ] {
+        assert_eq!(client.error_sqlstate(sql).await, "0A000", "{sql}");
+    }
+    Ok(())
+}

@@ -1,0 +1,202 @@
+//! Rules that accept more than PostgreSQL does, because programs and stored definitions rely on them.
+//!
+//! Invariant: a rule applies only if the schema has [`Extensions`](super::Extensions), and only where PostgreSQL
+//! reports an error. A statement that is valid in PostgreSQL thus keeps its meaning, except for [`user_table`].
+
+use super::binder::{Binder, Role};
+use super::clause::Clause;
+use super::query::Target;
+use super::{Schema, coerce, overload, type_name};
+use crate::algebra::{Expr, ExprKind};
+use crate::catalog::{CastContext, CastMethod, TypeId};
+use crate::syntax::tree::{self, Position, QualifiedName, SessionValue};
+use crate::types::{Datum, Type};
+use atoll_model::Result;
+
+const STRINGS: &[TypeId] = &[TypeId::TEXT, TypeId::VARCHAR, TypeId::BPCHAR];
+
+/// The types that can stand for another type, in the order in which they are tried. `unknown` stands for any type.
+const SUBSTITUTIONS: [(&[TypeId], TypeId); 7] = [
+    (STRINGS, TypeId::UNKNOWN),
+    (&[TypeId::INT8], TypeId::INT4),
+    (&[TypeId::OID, TypeId::XID8], TypeId::INT8),
+    (&[TypeId::UUID, TypeId::JSON, TypeId::NAME, TypeId::CHAR], TypeId::TEXT),
+    (&[TypeId::JSON, TypeId::TEXT, TypeId::VARCHAR], TypeId::JSONB),
+    (&[TypeId::JSONB], TypeId::TEXT),
+    (&[TypeId::JSONB, TypeId::TEXT, TypeId::VARCHAR], TypeId::JSON),
+];
+
+fn is_enabled(b: &Binder<'_>) -> bool {
+    b.schema.extensions().is_some()
+}
+
+/// Returns true for a string type or an array of one.
+fn is_string(ty: TypeId) -> bool {
+    STRINGS.contains(&ty.element().unwrap_or(ty))
+}
+
+/// Returns true for a parameter that another of its uses made a string, or the client, as JDBC's `setString` does.
+pub(super) fn is_string_parameter(b: &Binder<'_>, expr: &Expr) -> bool {
+    matches!(expr.kind, ExprKind::Parameter(index) if b.parameters.is_shared(index)) && is_string(expr.ty.id)
+}
+
+/// Returns each list of types that a substitution makes of `actual`, applied to the first operand or to all.
+fn alternatives(b: &Binder<'_>, name: &str, operands: &[&Expr], actual: &[Type]) -> Vec<Vec<Type>> {
+    let allows = |operand: &Expr, target: TypeId| match target {
+        TypeId::UNKNOWN => is_string_parameter(b, operand),
+        // A number has the type `bigint` only if it is too large for `integer`.
+        TypeId::INT4 => operand.as_constant().is_none(),
+        // Subtraction from a string must not become deletion from a document.
+        TypeId::JSONB => name != "-",
+        _ => true,
+    };
+    let mut alternatives = Vec::new();
+    for (sources, target) in SUBSTITUTIONS.into_iter().filter(|_| is_enabled(b)) {
+        for count in [operands.len(), 1] {
+            let mut types = actual.to_vec();
+            for (ty, operand) in types.iter_mut().zip(operands).take(count) {
+                if sources.contains(&ty.id) && allows(operand, target) {
+                    *ty = target.into();
+                }
+            }
+            alternatives.extend((types != actual).then_some(types));
+        }
+    }
+    alternatives.extend(common_array(actual).filter(|_| is_enabled(b)).map(|ty| vec![ty.into(); 2]));
+    alternatives
+}
+
+/// Returns the type to which two arrays convert implicitly, as for `bigint[] @> integer[]`.
+fn common_array(types: &[Type]) -> Option<TypeId> {
+    matches!(types, [left, right] if left.id.element().and(right.id.element()).is_some()).then_some(())?;
+    common_type(types.iter().map(|ty| ty.id))
+}
+
+fn common_type(mut types: impl Iterator<Item = TypeId> + Clone) -> Option<TypeId> {
+    coerce::common_type(types.clone()).ok().filter(|common| types.all(|ty| coerce::is_implicit(ty, *common)))
+}
+
+/// Returns the types to which operands of the `actual` types must be cast for a function or operator to accept them.
+/// `resolve` returns the declared types of the overload that PostgreSQL's rules choose.
+pub(super) fn operand_types(
+    b: &Binder<'_>,
+    name: &str,
+    operands: &[&Expr],
+    actual: &[Type],
+    resolve: impl Fn(&[Type]) -> Option<Vec<TypeId>>,
+) -> Option<Vec<TypeId>> {
+    alternatives(b, name, operands, actual).into_iter().find_map(|types| {
+        let (chosen, _) = overload::actual_types(&types, &resolve(&types)?, TypeId::VOID, Position::default()).ok()?;
+        Some(chosen.iter().zip(actual).map(|(ty, own)| if ty.id == TypeId::ANY { own.id } else { ty.id }).collect())
+    })
+}
+
+/// Casts expressions without a common type to the one that a substitution gives them, if there is one.
+pub(super) fn unify(b: &mut Binder<'_>, exprs: &mut [&mut Expr]) -> Result<()> {
+    if common_type(exprs.iter().map(|expr| expr.ty.id)).is_some() {
+        return Ok(());
+    }
+    let (operands, actual): (Vec<&Expr>, Vec<Type>) = exprs.iter().map(|expr| (&**expr, expr.ty.clone())).unzip();
+    let candidates = alternatives(b, "", &operands, &actual);
+    let common = candidates.iter().filter_map(|types| common_type(types.iter().map(|ty| ty.id)));
+    // A string beside a document need not be valid JSON.
+    let has_string = operands.iter().any(|expr| is_string(expr.ty.id) && !is_string_parameter(b, expr));
+    match common.min_by_key(|ty| has_string && !is_string(*ty)) {
+        Some(ty) => coerce::cast_all(b, exprs.iter_mut().map(|expr| (&mut **expr, ty))),
+        None => Ok(()),
+    }
+}
+
+/// Reads a string as a value of `target` if it cannot be assigned to that type. Other values are returned unchanged.
+pub(super) fn assignable(b: &mut Binder<'_>, mut value: Expr, target: TypeId) -> Result<Expr> {
+    let source = value.ty.id;
+    let has_path = |context| coerce::path(source, target, context).is_some();
+    if source != target
+        && is_string(source)
+        && is_enabled(b)
+        && !has_path(CastContext::Assignment)
+        && has_path(CastContext::Explicit)
+    {
+        coerce::cast_all(b, [(&mut value, target)])?;
+    }
+    Ok(value)
+}
+
+/// Returns a cast that PostgreSQL lacks.
+pub(super) fn cast_method(b: &Binder<'_>, source: TypeId, target: TypeId) -> Option<CastMethod> {
+    (source == TypeId::XID8 && target == TypeId::INT8 && is_enabled(b)).then_some(CastMethod::ViaText)
+}
+
+/// Converts a parameter to `ty` after another use has given it a different type, as in `VALUES ($1, $1)`.
+pub(super) fn second_use(b: &mut Binder<'_>, parameter: &Expr, ty: &Type) -> Result<Option<Expr>> {
+    if !is_enabled(b) {
+        return Ok(None);
+    }
+    let typed = b.duplicate(parameter)?;
+    let value = assignable(b, typed, ty.id)?;
+    coerce::convert(b, value, ty, CastContext::Assignment)
+}
+
+/// Makes the result columns of a query available to [`output_column`].
+pub(super) fn declare_outputs(b: &mut Binder<'_>, query: &tree::Query, select: &tree::Select, targets: &[Target]) {
+    if !is_enabled(b) || (select.having.is_none() && select.group_by.is_empty() && query.order_by.is_empty()) {
+        return;
+    }
+    let has_alias = |target: &&Target| select.targets.iter().any(|item| item.alias.as_ref() == Some(&target.name));
+    let outputs = targets.iter().filter(has_alias).map(|target| (target.name.clone(), target.expr.clone()));
+    b.scopes.current().outputs = outputs.collect();
+}
+
+/// Binds a name that is no input column as an alias of the select list, within HAVING, GROUP BY or ORDER BY.
+pub(super) fn output_column(b: &mut Binder<'_>, name: &str) -> Result<Option<Expr>> {
+    let scope = b.scopes.current();
+    let forbidden: &[Role] = match scope.clause {
+        Clause::OrderBy => &[],
+        Clause::Having => &[Role::Window, Role::Set],
+        Clause::GroupBy => &[Role::Window, Role::Aggregate],
+        _ => return Ok(None),
+    };
+    let mut matches = scope.outputs.iter().filter(|(alias, _)| alias == name).map(|(_, expr)| expr.clone());
+    let (Some(expr), None) = (matches.next(), matches.next()) else { return Ok(None) };
+    if forbidden.iter().any(|role| b.columns.is_read_by(&expr, b.scopes.level(), *role)) {
+        return Ok(None);
+    }
+    b.duplicate(&expr).map(Some)
+}
+
+/// Returns the table that `FROM user` refers to, if there is one of that name. PostgreSQL reads the function USER.
+pub(super) fn user_table(b: &Binder<'_>, syntax: &tree::FromFunctions) -> Result<Option<QualifiedName>> {
+    let [(call, _)] = syntax.calls.as_slice() else { return Ok(None) };
+    let is_plain = !syntax.rows_from && !syntax.ordinality && syntax.column_types.is_empty();
+    if !is_enabled(b) || !is_plain || call.kind != tree::ExprKind::SessionValue(SessionValue::User, None) {
+        return Ok(None);
+    }
+    let name = QualifiedName { qualifiers: Vec::new(), name: "user".into(), position: call.position };
+    Ok(type_name::find_table(b.schema, &name)?.map(|_| name))
+}
+
+/// Returns the type for a name from another SQL dialect.
+pub(super) fn type_named(schema: &dyn Schema, name: &QualifiedName) -> Option<TypeId> {
+    schema.extensions().filter(|_| name.qualifiers.is_empty())?;
+    match name.name.as_str() {
+        "double" => Some(TypeId::FLOAT8),
+        "string" => Some(TypeId::TEXT),
+        "tinyint" => Some(TypeId::INT2),
+        _ => None,
+    }
+}
+
+/// Returns true for further names of the collation C.
+pub(super) fn is_bytewise_collation(schema: &dyn Schema, name: &str) -> bool {
+    schema.extensions().is_some() && ["c", "posix", "c.utf-8", "c.utf8"].contains(&name.to_ascii_lowercase().as_str())
+}
+
+/// Returns PostgreSQL's symbol for an operator.
+pub(super) fn operator_symbol<'a>(b: &Binder<'_>, symbol: &'a str) -> &'a str {
+    if symbol == "==" && is_enabled(b) { "=" } else { symbol }
+}
+
+/// Binds `ARRAY[]` as the literal `'{}'`, which gets its type from its use.
+pub(super) fn empty_array(b: &Binder<'_>, position: Position) -> Option<Expr> {
+    is_enabled(b).then(|| Expr::new(ExprKind::Constant(Datum::from("{}")), TypeId::UNKNOWN, position))
+}

@@ -1,0 +1,55 @@
+//! Evaluation of single expressions, for an executor that reads and writes the rows itself.
+//!
+//! Invariant: a column is NULL until the caller sets it.
+
+use super::backend::Backend;
+use super::detached::Detached;
+use super::machine::Machine;
+use super::{expression, scalar};
+use crate::algebra::{ColumnId, Expr, Plan};
+use crate::functions::Environment;
+use crate::types::Datum;
+use atoll_model::Result;
+
+/// Evaluates the expressions of a plan over columns that the caller sets.
+pub struct Evaluator<'a>(Machine<'a>);
+
+impl<'a> Evaluator<'a> {
+    /// Creates an evaluator, with one value for each parameter of the plan.
+    pub fn new(
+        plan: &Plan,
+        parameters: &'a [Datum],
+        backend: &'a mut dyn Backend,
+        environment: &'a dyn Environment,
+    ) -> Self {
+        Evaluator(Machine::new(plan.column_types.len(), parameters, backend, environment))
+    }
+
+    /// Returns the settings and the clock.
+    pub fn environment(&self) -> &'a dyn Environment {
+        self.0.environment
+    }
+
+    /// Sets the value of a column.
+    pub fn set(&mut self, column: ColumnId, value: Datum) {
+        self.0.set(column, value);
+    }
+
+    /// Evaluates an expression.
+    ///
+    /// # Errors
+    /// Those of the expression and the backend.
+    pub async fn evaluate(&mut self, expr: &'a Expr) -> Result<Datum> {
+        expression::evaluate(&mut self.0, expr).await
+    }
+}
+
+/// Evaluates an expression that reads no column and does not [wait](Expr::may_wait).
+///
+/// # Errors
+/// Those of the expression.
+pub fn evaluate_constant(expr: &Expr, parameters: &[Datum], environment: &dyn Environment) -> Result<Datum> {
+    let mut backend = Detached;
+    let mut m = Machine::new(0, parameters, &mut backend, environment);
+    scalar::evaluate(&mut m, expr)
+}

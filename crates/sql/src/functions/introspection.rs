@@ -1,0 +1,64 @@
+//! The functions that clients use with the system catalogs, as far as they depend only on their arguments.
+//!
+//! Invariant: a `pg_node_tree` holds the SQL text of its expression.
+
+use super::registry::{Registry, Rows, scalar_functions, set_functions};
+use crate::catalog::TypeId;
+use crate::syntax::{Keyword, KeywordCategory};
+use crate::types::{Array, Datum};
+use atoll_model::{Error, ErrorKind, Result};
+
+pub(super) fn register(registry: &mut Registry) {
+    scalar_functions! { registry, call;
+        "pg_get_expr" | "pg_get_expr_ext" (expression: &str) => expression;
+        // The right operand is an `xid` or an `integer`.
+        "xideq" (a: &Datum, b: &Datum) => *a == b.clone().relabel(TypeId::OID);
+        "xidneq" (a: &Datum, b: &Datum) => *a != b.clone().relabel(TypeId::OID);
+        "xid8toxid" (id: i64) => id as u32;
+    }
+    set_functions! { registry, call;
+        "_pg_expandarray" (array: &Array) => expand(array.clone());
+        "pg_get_keywords" () => keywords();
+        "pg_options_to_table" (options: &Array) => split_options(options.clone());
+    }
+}
+
+/// Returns each element with its number, which counts from 1 for any lower bound. In an array with several dimensions,
+/// one subscript selects NULL.
+fn expand(array: Array) -> Rows {
+    let length = array.dimensions().first().map_or(0, |dimension| dimension.length);
+    Box::new((0..length).map(move |index| {
+        let element = array.elements().get(index as usize).filter(|_| array.dimensions().len() == 1);
+        Ok(vec![element.cloned().unwrap_or_default(), Datum::Int4(index + 1)])
+    }))
+}
+
+fn keywords() -> Rows {
+    let mut keywords = Keyword::ALL.to_vec();
+    keywords.sort_unstable_by_key(|keyword| keyword.as_str());
+    Box::new(keywords.into_iter().map(keyword_row).map(Ok))
+}
+
+fn keyword_row(keyword: Keyword) -> Vec<Datum> {
+    let (code, category) = match keyword.category() {
+        KeywordCategory::Unreserved => (b'U', "unreserved"),
+        KeywordCategory::ColumnName => (b'C', "unreserved (cannot be function or type name)"),
+        KeywordCategory::TypeOrFunctionName => (b'T', "reserved (can be function or type name)"),
+        KeywordCategory::Reserved => (b'R', "reserved"),
+    };
+    let label = if keyword.is_bare_label() { "can be bare label" } else { "requires AS" };
+    vec![keyword.as_str().into(), Datum::Char(code), keyword.is_bare_label().into(), category.into(), label.into()]
+}
+
+fn split_options(options: Array) -> Rows {
+    Box::new((0..options.elements().len()).map(move |index| split_option(&options.elements()[index])))
+}
+
+/// Splits `name=value` into two columns.
+fn split_option(option: &Datum) -> Result<Vec<Datum>> {
+    let Some(text) = option.get::<Option<&str>>()? else {
+        return Err(Error::new(ErrorKind::NullValueNotAllowed, "null array element not allowed in this context"));
+    };
+    let mut parts = text.splitn(2, '=');
+    Ok(vec![parts.next().into(), parts.next().into()])
+}
