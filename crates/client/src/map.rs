@@ -4,7 +4,7 @@
 
 use crate::Error;
 use crate::connection::Connection;
-use atoll_model::{Domain, NodeId, SiteId, Table, text};
+use atoll_model::{Domain, NodeId, SiteId, SqlType, Table, Value, text};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
@@ -77,8 +77,7 @@ impl RoutingMap {
             let column = table.position_of(name).map(|position| &table.columns[position]);
             let column =
                 column.ok_or_else(|| Error::Misuse(format!("table \"{}\" has no column \"{name}\"", key.table)))?;
-            let value =
-                text::parse(&column.ty.parameter_type(), value).map_err(|error| Error::Misuse(error.to_string()))?;
+            let value = key_value(&column.ty, value).map_err(|error| Error::Misuse(error.to_string()))?;
             Ok((column.id, Domain::Values(vec![value])))
         };
         let domains = key.values.iter().map(domain).collect::<Result<Vec<_>, Error>>()?;
@@ -91,4 +90,13 @@ impl RoutingMap {
         });
         Ok(common.unwrap_or_default())
     }
+}
+
+/// Parses the value of a key column without rounding it. A map may show an exact column with its base type, so a value
+/// that the base type cannot hold stays exact.
+fn key_value(column: &SqlType, input: &str) -> atoll_model::Result<Value> {
+    let base = column.parameter_type();
+    let exact = base.exact();
+    let value = text::parse(&exact, input)?;
+    Ok(value.convert_exact(&exact, &base).filter(|_| !column.is_exact()).unwrap_or(value))
 }

@@ -72,6 +72,7 @@ impl<'a> From<&'a Value> for Cell<'a> {
             Value::Float8(v) => Cell::Float8(*v),
             Value::Numeric(v, scale) => Cell::Numeric(*v, *scale),
             Value::Text(v) => Cell::Text(v),
+            Value::Exact(v) => Cell::Text(v.text()),
             Value::Bytea(v) => Cell::Bytes(v),
             Value::Date(v) => Cell::Date(*v),
             Value::Time(v) => Cell::Time(*v),

@@ -9,11 +9,6 @@ use atoll_model::{Error, ErrorKind, Result, SqlType, Zone};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Settings};
 
-/// Days from 1970-01-01 to PostgreSQL's epoch, 2000-01-01.
-pub(crate) const PG_EPOCH_DAYS: i32 = 10_957;
-/// Microseconds from 1970-01-01 to PostgreSQL's epoch.
-pub(crate) const PG_EPOCH_MICROS: i64 = 946_684_800_000_000;
-
 /// The wire format of a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Format {
@@ -105,10 +100,10 @@ pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut 
         }
         (SqlType::Numeric(_), Cell::Int(v)) => write_numeric(i128::from(v), 0, out),
         (SqlType::Bytea, Cell::Bytes(v)) => out.extend_from_slice(v),
-        (SqlType::Date, Cell::Date(v)) => out.extend_from_slice(&v.saturating_sub(PG_EPOCH_DAYS).to_be_bytes()),
+        (SqlType::Date, Cell::Date(v)) => out.extend_from_slice(&text::date_to_postgres(v).to_be_bytes()),
         (SqlType::Time(_), Cell::Time(v)) => out.extend_from_slice(&v.to_be_bytes()),
         (SqlType::Timestamp(_) | SqlType::TimestampTz(_), Cell::Timestamp(v)) => {
-            out.extend_from_slice(&v.saturating_sub(PG_EPOCH_MICROS).to_be_bytes());
+            out.extend_from_slice(&text::timestamp_to_postgres(v).to_be_bytes());
         }
         (SqlType::Interval, Cell::Interval(v)) => write_interval(v, out),
         (SqlType::Interval, Cell::Text(v)) => write_interval(text::parse_interval(v)?, out),

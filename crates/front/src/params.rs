@@ -1,17 +1,17 @@
 //! Decodes parameter values from PostgreSQL's text and binary formats.
 //!
 //! Invariant: the input is untrusted. Every length is checked, no input causes a panic, and a decoded value has the
-//! requested type. A parameter that has no stored form, such as an infinite date, is passed on as text.
+//! requested type. A parameter that its type cannot store, such as a `numeric` NaN, is passed on as text.
 
 use crate::cells::item_type;
-use crate::encode::{Format, PG_EPOCH_DAYS, PG_EPOCH_MICROS};
-use atoll_model::text::{self, Inet, Interval};
-use atoll_model::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
+use crate::encode::Format;
+use atoll_model::text::{self, ArrayValue, Inet, Interval};
+use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, TextBudget, Value, Zone};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Settings, Type};
 
 /// Maximum number of array dimensions, as in PostgreSQL.
-const MAX_DIMENSIONS: usize = 6;
+pub(crate) const MAX_DIMENSIONS: usize = 6;
 
 /// The bytes of a binary array that hold the lower bound of its first dimension.
 const FIRST_LOWER_BOUND: std::ops::Range<usize> = 16..20;
@@ -60,7 +60,7 @@ pub(crate) fn decode_parameter(ty: &SqlType, format: Format, bytes: Option<&[u8]
 }
 
 /// Like [`decode_parameter`], for the text format.
-fn parse_parameter(ty: &SqlType, input: &str, zone: &Zone) -> Result<Value> {
+pub(crate) fn parse_parameter(ty: &SqlType, input: &str, zone: &Zone) -> Result<Value> {
     let stored = text::parse_parameter(ty, input, zone);
     let has_bounds = matches!(ty, SqlType::Array(_)) && input.trim_ascii_start().starts_with('[');
     let Some(ty) = wider_type(ty).filter(|_| has_bounds || may_be_inexact(ty, &stored)) else { return stored };
@@ -145,12 +145,7 @@ fn decode_binary(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
         }
         SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json => text::parse(ty, utf8(bytes)?)?,
         SqlType::Bytea => Value::Bytea(bytes.to_vec()),
-        SqlType::Date => {
-            let days = i32::from_be_bytes(fixed_bytes(ty, bytes)?);
-            // The range check also rejects the two extreme values, which are PostgreSQL's infinities.
-            let days = days.checked_add(PG_EPOCH_DAYS).filter(|days| text::DATES.contains(&i64::from(*days)));
-            Value::Date(days.ok_or_else(datetime_out_of_range)?)
-        }
+        SqlType::Date => Value::Date(text::date_from_postgres(i32::from_be_bytes(fixed_bytes(ty, bytes)?))?),
         SqlType::Time(_) => {
             let micros = i64::from_be_bytes(fixed_bytes(ty, bytes)?);
             if !(0..=86_400_000_000).contains(&micros) {
@@ -159,9 +154,7 @@ fn decode_binary(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
             Value::Time(micros)
         }
         SqlType::Timestamp(_) | SqlType::TimestampTz(_) => {
-            let micros = i64::from_be_bytes(fixed_bytes(ty, bytes)?);
-            let micros = micros.checked_add(PG_EPOCH_MICROS).filter(|micros| text::TIMESTAMPS.contains(micros));
-            let micros = micros.ok_or_else(datetime_out_of_range)?;
+            let micros = text::timestamp_from_postgres(i64::from_be_bytes(fixed_bytes(ty, bytes)?))?;
             if matches!(ty, SqlType::Timestamp(_)) { Value::Timestamp(micros) } else { Value::TimestampTz(micros) }
         }
         SqlType::Interval => {
@@ -185,7 +178,32 @@ fn decode_binary(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
             _ => return Err(invalid_binary(ty)),
         },
         SqlType::Array(_) => decode_array(ty, bytes)?,
+        SqlType::Exact(exact) => text::parse(ty, &exact_text(ty, exact, bytes)?)?,
     })
+}
+
+/// Converts the binary format of an exact type to its text format.
+fn exact_text(ty: &SqlType, exact: &ExactType, bytes: &[u8]) -> Result<String> {
+    match exact {
+        ExactType::Numeric(_) => {
+            let settings = Settings::default();
+            Datum::decode(bytes, &TypeId::NUMERIC.into(), &settings)?.try_to_text(&settings)
+        }
+        ExactType::Interval | ExactType::Jsonb => {
+            let base = ty.base();
+            Ok(text::to_text(&base, &decode_binary(&base, bytes)?))
+        }
+        ExactType::Array(item) => {
+            let mut fields = Fields { ty, rest: bytes };
+            let dimensions = fields.array_dimensions()?;
+            let (mut elements, mut budget) = (Vec::new(), TextBudget::default());
+            while !fields.rest.is_empty() {
+                elements.push(budget.admit(fields.element(item)?)?);
+            }
+            let array = ArrayValue::new(dimensions, elements).map_err(|_| invalid_binary(ty))?;
+            Ok(array.to_text(item, &Zone::UTC))
+        }
+    }
 }
 
 /// A cursor over the fields of a binary value.
@@ -205,6 +223,28 @@ impl<'a> Fields<'a> {
     }
     fn i32(&mut self) -> Result<i32> {
         Ok(i32::from_be_bytes(fixed_bytes(self.ty, self.take(4)?)?))
+    }
+
+    /// Reads the header of an array. Returns the lower bound and the length of each dimension.
+    fn array_dimensions(&mut self) -> Result<Vec<(i32, i32)>> {
+        let count = usize::try_from(self.i32()?).ok().filter(|count| *count <= MAX_DIMENSIONS);
+        let count = count.ok_or_else(|| invalid_binary(self.ty))?;
+        let (_has_nulls, _element_type) = (self.i32()?, self.i32()?);
+        let mut dimensions = Vec::with_capacity(count);
+        for _ in 0..count {
+            let length = self.i32()?;
+            dimensions.push((self.i32()?, length));
+        }
+        Ok(dimensions)
+    }
+
+    /// Reads an element of an array.
+    fn element(&mut self, item: &SqlType) -> Result<Value> {
+        let length = match self.i32()? {
+            -1 => return Ok(Value::Null),
+            length => usize::try_from(length).map_err(|_| invalid_binary(self.ty))?,
+        };
+        decode_binary(item, self.take(length)?)
     }
 }
 
@@ -245,15 +285,8 @@ fn decode_numeric(ty: &SqlType, bytes: &[u8], limits: Option<(u8, i8)>) -> Resul
 
 fn decode_array(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
     let mut fields = Fields { ty, rest: bytes };
-    let dimensions =
-        usize::try_from(fields.i32()?).ok().filter(|n| *n <= MAX_DIMENSIONS).ok_or_else(|| invalid_binary(ty))?;
-    let _has_nulls = fields.i32()?;
-    let _element = fields.i32()?;
-    let mut shape = Vec::with_capacity(dimensions);
-    for _ in 0..dimensions {
-        shape.push(usize::try_from(fields.i32()?).map_err(|_| invalid_binary(ty))?);
-        let _lower_bound = fields.i32()?;
-    }
+    let lengths = fields.array_dimensions()?.into_iter().map(|(_, length)| usize::try_from(length).ok());
+    let shape = lengths.collect::<Option<Vec<_>>>().ok_or_else(|| invalid_binary(ty))?;
     let value = if shape.is_empty() { Value::Array(Vec::new()) } else { decode_elements(ty, &shape, &mut fields)? };
     if fields.rest.is_empty() { Ok(value) } else { Err(invalid_binary(ty)) }
 }
@@ -267,14 +300,7 @@ fn decode_elements(ty: &SqlType, shape: &[usize], fields: &mut Fields<'_>) -> Re
     let mut values = Vec::with_capacity(len.min(fields.rest.len() / 4 + 1));
     let mut budget = TextBudget::default();
     for _ in 0..len {
-        let value = if inner.is_empty() {
-            match fields.i32()? {
-                -1 => Value::Null,
-                n => decode_binary(item, fields.take(usize::try_from(n).map_err(|_| invalid_binary(ty))?)?)?,
-            }
-        } else {
-            decode_elements(item, inner, fields)?
-        };
+        let value = if inner.is_empty() { fields.element(item)? } else { decode_elements(item, inner, fields)? };
         values.push(budget.admit(value)?);
     }
     Ok(Value::Array(values))
@@ -311,6 +337,8 @@ mod tests {
                 Just((SqlType::Timestamp(None), Value::Timestamp(v))),
                 Just((SqlType::TimestampTz(None), Value::TimestampTz(v)))
             ]),
+            Just((SqlType::Date, Value::Date(text::DATE_INFINITY))),
+            Just((SqlType::Timestamp(None), Value::Timestamp(text::TIMESTAMP_NEG_INFINITY))),
             Just((SqlType::Jsonb, Value::Text("{\"a\": [1, 2.50]}".into()))),
             Just((SqlType::Interval, Value::Text("1 year 2 mons -3 days +04:05:06.7".into()))),
         ]
@@ -348,6 +376,7 @@ mod tests {
             bytes.extend(tail);
             let ty = SqlType::Array(Box::new(SqlType::Array(Box::new(SqlType::Int4))));
             let _ = decode(&ty, Format::Binary, Some(&bytes), &Zone::UTC);
+            let _ = decode(&ty.exact(), Format::Binary, Some(&bytes), &Zone::UTC);
         }
     }
 

@@ -5,6 +5,7 @@
 
 mod catalog;
 mod error;
+mod exact;
 mod fragmentation;
 mod ids;
 pub mod leaderless;
@@ -17,6 +18,7 @@ mod zone;
 
 pub use catalog::*;
 pub use error::{Error, ErrorKind, Outcome, Result};
+pub use exact::{ExactType, ExactValue};
 pub use fragmentation::*;
 pub use ids::*;
 pub use rounding::{round_seconds, round_time, round_timestamp};

@@ -4,8 +4,9 @@
 //! PostgreSQL's timestamp epoch is 2000-01-01, so ties before that date round to the earlier time. Rounding is
 //! idempotent.
 
+use crate::text::{self, TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY};
 use crate::types::MAX_SECOND_DIGITS;
-use crate::{Error, ErrorKind, Result, SqlType, Value};
+use crate::{Error, ErrorKind, ExactType, Result, SqlType, Value};
 
 /// 2000-01-01 in microseconds since 1970-01-01.
 const POSTGRES_EPOCH: i64 = 946_684_800_000_000;
@@ -15,7 +16,8 @@ const POSTGRES_EPOCH: i64 = 946_684_800_000_000;
 /// # Errors
 /// `DatetimeOverflow` if rounding up exceeds the maximum timestamp.
 pub fn round_timestamp(micros: i64, digits: Option<u8>) -> Result<i64> {
-    let Some(unit) = rounding_unit(digits) else { return Ok(micros) };
+    let is_finite = !matches!(micros, TIMESTAMP_INFINITY | TIMESTAMP_NEG_INFINITY);
+    let Some(unit) = rounding_unit(digits).filter(|_| is_finite) else { return Ok(micros) };
     let from_epoch = i128::from(micros) - i128::from(POSTGRES_EPOCH);
     i64::try_from(round_to_multiple(from_epoch, unit.into()) + i128::from(POSTGRES_EPOCH))
         .map_err(|_| Error::new(ErrorKind::DatetimeOverflow, "timestamp out of range"))
@@ -40,6 +42,9 @@ pub fn round_seconds(ty: &SqlType, value: Value) -> Result<Value> {
         (SqlType::Array(item), Value::Array(items)) if item.second_digits().is_some() => {
             Value::Array(items.into_iter().map(|v| round_seconds(item, v)).collect::<Result<_>>()?)
         }
+        (SqlType::Exact(ExactType::Array(item)), Value::Exact(array)) if item.second_digits().is_some() => {
+            text::parse(ty, array.text())?
+        }
         (_, other) => other,
     })
 }
@@ -57,7 +62,6 @@ fn round_to_multiple(micros: i128, unit: i128) -> i128 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::text;
 
     /// The expected values come from PostgreSQL 15.
     #[test]
@@ -73,6 +77,8 @@ mod tests {
             ("1985-06-07 08:09:10.25", 1, "1985-06-07 08:09:10.2"),
             ("1969-12-31 23:59:59.5", 0, "1969-12-31 23:59:59"),
             ("4714-11-24 00:00:00.5 BC", 0, "4714-11-24 00:00:00 BC"),
+            ("infinity", 0, "infinity"),
+            ("-Infinity", 3, "-infinity"),
             ("2024-01-01 00:00:00.123456", 6, "2024-01-01 00:00:00.123456"),
         ] {
             let ty = SqlType::Timestamp(Some(digits));
@@ -93,7 +99,7 @@ mod tests {
 
     #[test]
     fn rounding_overflow_is_an_error() {
-        assert_eq!(round_timestamp(i64::MAX, Some(0)).map_err(|e| e.kind()), Err(ErrorKind::DatetimeOverflow));
+        assert_eq!(round_timestamp(i64::MAX - 1, Some(0)).map_err(|e| e.kind()), Err(ErrorKind::DatetimeOverflow));
         assert_eq!(round_timestamp(i64::MAX, Some(6)).ok(), Some(i64::MAX));
         assert_eq!(round_timestamp(i64::MIN, Some(6)).ok(), Some(i64::MIN));
     }

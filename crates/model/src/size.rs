@@ -42,6 +42,7 @@ fn text_bytes(value: &Value) -> usize {
     match value {
         Value::Text(text) => text.len(),
         Value::Array(items) => items.iter().map(text_bytes).sum(),
+        Value::Exact(exact) => exact.text().len(),
         _ => 0,
     }
 }

@@ -8,6 +8,7 @@
 
 mod stored;
 
+use crate::ExactType;
 use arrow_schema::{DataType, Field, TimeUnit};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -69,9 +70,39 @@ pub enum SqlType {
     Inet,
     /// An array with the given element type.
     Array(Box<SqlType>),
+    /// A column type without the limits of `Numeric`, `Interval`, `Jsonb` and `Array`. Parameters and results have its
+    /// [base](SqlType::base) type.
+    Exact(ExactType),
 }
 
 impl SqlType {
+    /// Returns true for [`SqlType::Exact`].
+    pub fn is_exact(&self) -> bool {
+        matches!(self, SqlType::Exact(_))
+    }
+
+    /// Returns the exact counterpart of this type, or the type itself if it needs none.
+    pub fn exact(&self) -> SqlType {
+        SqlType::Exact(match self {
+            SqlType::Numeric(None) => ExactType::Numeric(None),
+            SqlType::Interval => ExactType::Interval,
+            SqlType::Jsonb => ExactType::Jsonb,
+            SqlType::Array(item) => match item.exact() {
+                SqlType::Exact(array @ ExactType::Array(_)) => array,
+                item => ExactType::Array(Box::new(item)),
+            },
+            other => return other.clone(),
+        })
+    }
+
+    /// Returns the limited counterpart of an exact type, or any other type itself.
+    pub fn base(&self) -> SqlType {
+        match self {
+            SqlType::Exact(exact) => exact.base(),
+            other => other.clone(),
+        }
+    }
+
     /// Returns true if values of this type are represented as [`Value::Text`](crate::Value::Text).
     pub fn has_text_values(&self) -> bool {
         matches!(
@@ -104,7 +135,8 @@ impl SqlType {
             | SqlType::Uuid
             | SqlType::Json
             | SqlType::Jsonb
-            | SqlType::Inet => DataType::Utf8,
+            | SqlType::Inet
+            | SqlType::Exact(_) => DataType::Utf8,
             SqlType::Bytea => DataType::Binary,
             SqlType::Date => DataType::Date32,
             SqlType::Time(_) => DataType::Time64(TimeUnit::Microsecond),
@@ -130,13 +162,19 @@ impl SqlType {
             | SqlType::Jsonb
             | SqlType::Inet
             | SqlType::Array(_) => field.with_metadata([(TYPE_METADATA_KEY.to_string(), self.to_string())].into()),
+            // The name would not distinguish an exact type from its base type.
+            SqlType::Exact(exact) => {
+                field.with_metadata([(TYPE_METADATA_KEY.to_string(), serde_json::json!(exact).to_string())].into())
+            }
             _ => field,
         }
     }
 
     /// Returns the SQL type of an Arrow field, or `None` if its Arrow type has no SQL equivalent.
     pub fn of_field(field: &Field) -> Option<SqlType> {
-        if let Some(ty) = field.metadata().get(TYPE_METADATA_KEY).and_then(|n| SqlType::parse(n))
+        let parse =
+            |name: &String| SqlType::parse(name).or_else(|| serde_json::from_str(name).ok().map(SqlType::Exact));
+        if let Some(ty) = field.metadata().get(TYPE_METADATA_KEY).and_then(parse)
             && ty.arrow() == *field.data_type()
         {
             return Some(ty);
@@ -190,6 +228,9 @@ impl SqlType {
             SqlType::Timestamp(_) => SqlType::Timestamp(None),
             SqlType::TimestampTz(_) => SqlType::TimestampTz(None),
             SqlType::Array(item) => SqlType::Array(Box::new(item.without_second_digits())),
+            SqlType::Exact(ExactType::Array(item)) => {
+                SqlType::Exact(ExactType::Array(Box::new(item.without_second_digits())))
+            }
             other => other.clone(),
         }
     }
@@ -201,6 +242,7 @@ impl SqlType {
             SqlType::Numeric(_) => SqlType::Numeric(None),
             SqlType::Varchar(_) | SqlType::Char(_) => SqlType::Text,
             SqlType::Array(item) => SqlType::Array(Box::new(item.parameter_type())),
+            SqlType::Exact(exact) => exact.base().parameter_type(),
             other => other.without_second_digits(),
         }
     }
@@ -209,7 +251,8 @@ impl SqlType {
     pub fn has_same_values_as(&self, other: &SqlType) -> bool {
         let digits = |ty: &SqlType| ty.second_digits().unwrap_or(MAX_SECOND_DIGITS);
         match (self, other) {
-            (SqlType::Array(a), SqlType::Array(b)) => a.has_same_values_as(b),
+            (SqlType::Array(a), SqlType::Array(b))
+            | (SqlType::Exact(ExactType::Array(a)), SqlType::Exact(ExactType::Array(b))) => a.has_same_values_as(b),
             _ => digits(self) == digits(other) && self.without_second_digits() == other.without_second_digits(),
         }
     }
@@ -237,7 +280,8 @@ impl SqlType {
             SqlType::Json => 114,
             SqlType::Jsonb => 3802,
             SqlType::Inet => 869,
-            SqlType::Array(item) => match item.as_ref() {
+            SqlType::Exact(exact) => exact.base().pg_oid(),
+            SqlType::Array(item) => match item.base() {
                 SqlType::Bool => 1000,
                 SqlType::Int2 => 1005,
                 SqlType::Int4 => 1007,
@@ -257,7 +301,7 @@ impl SqlType {
                 SqlType::Json => 199,
                 SqlType::Jsonb => 3807,
                 SqlType::Inet => 1041,
-                SqlType::Text | SqlType::Array(_) => 1009,
+                SqlType::Text | SqlType::Array(_) | SqlType::Exact(_) => 1009,
             },
         }
     }
@@ -376,6 +420,7 @@ impl fmt::Display for SqlType {
             SqlType::Jsonb => f.write_str("jsonb"),
             SqlType::Inet => f.write_str("inet"),
             SqlType::Array(item) => write!(f, "{item}[]"),
+            SqlType::Exact(exact) => write!(f, "{exact}"),
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: a row holds one value per *live* (not dropped) column of its table, in column order. Each value is `Null`
 //! or has the column's type.
 
+use crate::{ExactType, ExactValue, SqlType, text};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
@@ -11,7 +12,7 @@ mod stored;
 /// A row: one value per live column of the table, in column order.
 pub type Row = Vec<Value>;
 
-/// An SQL value. Its [`crate::SqlType`] comes from the context: for example, `text`, `varchar`, `uuid` and `json` are
+/// An SQL value. Its [`SqlType`] comes from the context: for example, `text`, `varchar`, `uuid` and `json` are
 /// all `Text`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Value {
@@ -45,9 +46,37 @@ pub enum Value {
     TimestampTz(i64),
     /// An array.
     Array(Vec<Value>),
+    /// A value of an [`ExactType`].
+    Exact(Box<ExactValue>),
 }
 
 impl Value {
+    /// Creates an exact value from a text that is known to be canonical. [`text::parse`] accepts any text.
+    pub fn exact(ty: &ExactType, text: String) -> Value {
+        Value::Exact(Box::new(ExactValue { ty: ty.clone(), text }))
+    }
+
+    /// Converts a value between an exact type and its base type, in either direction. Returns `None` if `to` has no
+    /// equal value. If neither type is exact, the value is unchanged.
+    pub fn convert_exact(&self, from: &SqlType, to: &SqlType) -> Option<Value> {
+        if self.is_null() || from == to || !(from.is_exact() || to.is_exact()) {
+            return Some(self.clone());
+        }
+        let converted = text::parse(to, &text::to_text(from, self)).ok()?;
+        (converted.matches(self) && converted.fits_arrow(to)).then_some(converted)
+    }
+
+    /// Returns false for an interval that Arrow's nanoseconds cannot hold.
+    fn fits_arrow(&self, ty: &SqlType) -> bool {
+        match (ty, self) {
+            (SqlType::Interval, Value::Text(span)) => {
+                text::parse_interval(span).and_then(text::Interval::nanos).is_ok()
+            }
+            (SqlType::Array(item), Value::Array(items)) => items.iter().all(|value| value.fits_arrow(item)),
+            _ => true,
+        }
+    }
+
     /// Returns true if the value is NULL.
     pub fn is_null(&self) -> bool {
         matches!(self, Value::Null)
@@ -70,12 +99,11 @@ impl Value {
                 Value::Text(s) => s.len(),
                 Value::Bytea(b) => b.len(),
                 Value::Array(items) => items.iter().map(Value::size).sum(),
+                Value::Exact(exact) => size_of::<ExactValue>() + exact.text.len(),
                 _ => 0,
             }
     }
-}
 
-impl Value {
     /// Compares two values of one column as PostgreSQL does, with text in byte order and NaN above all numbers. Returns
     /// `None` if either is NULL or the types differ.
     pub fn compare(&self, other: &Value) -> Option<Ordering> {
@@ -104,6 +132,8 @@ impl Value {
                 }
                 a.len().cmp(&b.len())
             }
+            (Value::Exact(a), b) => a.compare(b)?,
+            (a, Value::Exact(b)) => b.compare(a)?.reverse(),
             (a, b) => a.as_i64()?.cmp(&b.as_i64()?),
         })
     }
@@ -111,6 +141,12 @@ impl Value {
     /// Returns true if the values are equal or both NULL, like `IS NOT DISTINCT FROM`.
     pub fn matches(&self, other: &Value) -> bool {
         (self.is_null() && other.is_null()) || self.compare(other) == Some(Ordering::Equal)
+    }
+
+    /// Returns true if storing `other` in place of this value is no change. Unlike [`Value::matches`], it distinguishes
+    /// exact values that are equal but print differently, such as `1.0` and `1.00`.
+    pub fn is_same_as(&self, other: &Value) -> bool {
+        self == other || (!matches!(self, Value::Exact(_)) && self.matches(other))
     }
 }
 

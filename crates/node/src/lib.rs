@@ -38,6 +38,7 @@ mod ownership;
 mod persist;
 mod publish;
 mod purge;
+mod references;
 mod replicas;
 mod role;
 mod route;

@@ -4,6 +4,7 @@
 //! Invariant: a row's fragment is determined only by the table's definition and, for derived tables, by the location of
 //! the parent row in the same snapshot.
 
+use crate::references;
 use crate::rows::scan_columns;
 use atoll_model::{Error, FragmentBounds, Result, Value};
 use atoll_ports::digest::write_canonical;
@@ -104,8 +105,13 @@ impl ParentLookup {
         uncached.retain(|cache_key, value| !value.is_null() && !self.cache.contains_key(cache_key));
         let ParentReplica { replica, branch } = &self.parent;
         let lookup = |(cache_key, value): (Vec<u8>, &Value)| -> BoxFuture<'_, Result<(Vec<u8>, bool)>> {
-            let (replica, branch, value) = (replica.clone(), branch.clone(), value.clone());
-            async move { Ok((cache_key, branch.get(&replica, &[value]).await?.is_some())) }.boxed()
+            let key = references::convert_all([value], &replica.table, &replica.table.key);
+            let (replica, branch) = (replica.clone(), branch.clone());
+            async move {
+                let Some(key) = key else { return Ok((cache_key, false)) };
+                Ok((cache_key, branch.get(&replica, &key).await?.is_some()))
+            }
+            .boxed()
         };
         let lookups: Vec<_> = uncached.into_iter().map(lookup).collect();
         let results: Vec<_> = stream::iter(lookups).buffer_unordered(MAX_CONCURRENT_LOOKUPS).try_collect().await?;

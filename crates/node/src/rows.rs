@@ -42,9 +42,14 @@ pub(crate) struct RowRun {
     pub(crate) reaches_end: bool,
 }
 
-/// Returns true if two rows or keys have the same values.
+/// Returns true if two keys are equal.
 pub(crate) fn same_values(a: &[Value], b: &[Value]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.matches(b))
+}
+
+/// Returns true if two rows are equal and print alike. Exact values such as `1.0` and `1.00` are only equal.
+pub(crate) fn identical_rows(a: &[Value], b: &[Value]) -> bool {
+    a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.is_same_as(b))
 }
 
 /// Returns the change that turns the row `current` into `desired`, if they differ.
@@ -53,7 +58,7 @@ pub(crate) fn row_change(current: Option<Row>, desired: Option<Row>) -> Option<R
         (None, None) => None,
         (None, Some(new)) => Some(RowChange::Insert(new)),
         (Some(old), None) => Some(RowChange::Delete(old)),
-        (Some(old), Some(new)) => (!same_values(&old, &new)).then_some(RowChange::Update { old, new }),
+        (Some(old), Some(new)) => (!identical_rows(&old, &new)).then_some(RowChange::Update { old, new }),
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! A row's *canonical text* concatenates its columns in table order. NULL is written as `N`. Any other value is written
 //! as the byte length of its text, a colon, and the text in the format of [`atoll_model::text`], with `char(n)`
-//! unpadded and zero unsigned. The length prefixes ensure that different rows have different texts.
+//! unpadded and zero unsigned. The length prefixes ensure that different rows have different texts. A value of an exact
+//! type keeps its text unchanged, so 1.0 and 1.00 differ.
 //!
 //! A row's hash is the number formed by the first [`HASH_DIGITS`] hexadecimal digits of the SHA-256 of that text. A
 //! digest consists of the row count and the sum of the hashes. It is independent of row order, and the digests of
@@ -135,6 +136,8 @@ mod tests {
         assert_eq!(canonical(&[(SqlType::Char(4), Value::Text("x".into()))]), "1:x");
         assert_eq!(canonical(&[(SqlType::Numeric(Some((5, 2))), Value::Numeric(150, 2))]), "4:1.50");
         assert_eq!(canonical(&[(SqlType::Numeric(None), Value::Numeric(15 * 10i128.pow(9), 10))]), "3:1.5");
+        let exact = atoll_model::ExactType::Numeric(None);
+        assert_eq!(canonical(&[(SqlType::Exact(exact.clone()), Value::exact(&exact, "1.50".into()))]), "4:1.50");
     }
 
     #[test]

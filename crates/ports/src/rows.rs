@@ -39,6 +39,7 @@ pub fn value_at(array: &ArrayRef, index: usize, ty: &SqlType) -> Result<Value> {
         | SqlType::Json
         | SqlType::Jsonb
         | SqlType::Inet => array.as_string_opt::<i32>().map(|a| Value::Text(a.value(index).to_owned())),
+        SqlType::Exact(exact) => array.as_string_opt::<i32>().map(|a| Value::exact(exact, a.value(index).to_owned())),
         SqlType::Bytea => array.as_binary_opt::<i32>().map(|a| Value::Bytea(a.value(index).to_vec())),
         SqlType::Date => primitive!(Date32Type, Date),
         SqlType::Time(_) => primitive!(Time64MicrosecondType, Time),

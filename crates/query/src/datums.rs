@@ -3,7 +3,7 @@
 //! Invariant: no conversion changes a value. A value that a column cannot hold is rejected, and a result that has no
 //! stored form is passed to the client in its text format.
 
-use atoll_model::{Error, ErrorKind, Result, SqlType, Table, UNCONSTRAINED_SCALE, Value, text};
+use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, Table, UNCONSTRAINED_SCALE, Value, text};
 use atoll_ports::session::ResultColumn;
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::catalog::TypeId;
@@ -22,6 +22,7 @@ pub fn type_of(ty: &SqlType) -> Result<Type> {
     let arguments = match element_type(ty) {
         SqlType::Array(_) => return Err(Error::unsupported(format!("type {ty} is not supported here"))),
         SqlType::Numeric(Some((precision, scale))) => vec![i32::from(*precision), i32::from(*scale)],
+        SqlType::Exact(ExactType::Numeric(Some((precision, scale)))) => vec![i32::from(*precision), i32::from(*scale)],
         SqlType::Varchar(Some(length)) | SqlType::Char(length) => vec![i32::try_from(*length).unwrap_or(i32::MAX)],
         other => other.second_digits().map(i32::from).into_iter().collect(),
     };
@@ -36,15 +37,18 @@ pub fn visible_positions(table: &Table) -> Vec<usize> {
 /// Returns the type of an array's elements, or the type itself if it is no array.
 pub fn element_type(ty: &SqlType) -> &SqlType {
     match ty {
-        SqlType::Array(element) => element,
+        SqlType::Array(element) | SqlType::Exact(ExactType::Array(element)) => element,
         other => other,
     }
 }
 
 /// Returns true if storage compares the values of a type as SQL does, so that an index can find them.
 pub fn is_searchable(ty: &SqlType) -> bool {
-    use SqlType::{Array, Float4, Float8, Inet, Interval, Json, Jsonb};
-    !matches!(ty, Float4 | Float8 | Interval | Json | Jsonb | Inet | Array(_))
+    use SqlType::{Array, Exact, Float4, Float8, Inet, Interval, Json, Jsonb};
+    !matches!(
+        ty,
+        Float4 | Float8 | Interval | Json | Jsonb | Inet | Array(_) | Exact(ExactType::Jsonb | ExactType::Array(_))
+    )
 }
 
 /// Returns the stored type with the same object ID, with the modifier if that has a stored form too.
@@ -130,6 +134,11 @@ pub(crate) fn from_array(array: &ArrayRef, ty: &SqlType) -> Result<Vec<Datum>> {
         SqlType::Int4 => array.as_primitive::<Int32Type>().iter().map(Datum::from).collect(),
         SqlType::Int8 => array.as_primitive::<Int64Type>().iter().map(Datum::from).collect(),
         SqlType::Text | SqlType::Varchar(_) => array.as_string::<i32>().iter().map(Datum::from).collect(),
+        SqlType::Exact(_) => {
+            let (ty, settings) = (type_of(ty)?, Settings::default());
+            let parse = |text: Option<&str>| text.map_or(Ok(Datum::Null), |text| Datum::parse(text, &ty, &settings));
+            return array.as_string::<i32>().iter().map(parse).collect();
+        }
         _ => return (0..array.len()).map(|row| from_stored(crate::rows::read(&array, row, ty)?, ty)).collect(),
     })
 }
@@ -166,12 +175,20 @@ fn datum(value: Value, ty: &SqlType, is_stored: bool) -> Result<Datum> {
                 Err(_) => Numeric::parse(&format!("{unscaled}e{}", scale.unsigned_abs()))?.into(),
             }
         }
+        (Value::Exact(value), SqlType::Exact(ExactType::Numeric(_))) => Numeric::parse(value.text())?.into(),
+        (Value::Exact(value), _) => Datum::parse(value.text(), &type_of(ty)?, &Settings::default())?,
+        (Value::Date(i32::MIN), _) => Date::NEG_INFINITY.into(),
+        (Value::Date(i32::MAX), _) => Date::INFINITY.into(),
         (Value::Date(days), _) => Date::from_unix_days(days)?.into(),
         (Value::Time(micros), _) => Time::from_micros(micros)?.into(),
-        (Value::Timestamp(micros) | Value::TimestampTz(micros), SqlType::Timestamp(_)) => {
-            Timestamp::try_from_unix_micros(micros)?.into()
-        }
-        (Value::Timestamp(micros) | Value::TimestampTz(micros), _) => TimestampTz::try_from_unix_micros(micros)?.into(),
+        (Value::Timestamp(micros) | Value::TimestampTz(micros), _) => match (micros, ty) {
+            (i64::MIN, SqlType::Timestamp(_)) => Timestamp::NEG_INFINITY.into(),
+            (i64::MAX, SqlType::Timestamp(_)) => Timestamp::INFINITY.into(),
+            (_, SqlType::Timestamp(_)) => Timestamp::try_from_unix_micros(micros)?.into(),
+            (i64::MIN, _) => TimestampTz::NEG_INFINITY.into(),
+            (i64::MAX, _) => TimestampTz::INFINITY.into(),
+            _ => TimestampTz::try_from_unix_micros(micros)?.into(),
+        },
         (Value::Text(value), SqlType::Text | SqlType::Varchar(_)) => value.into(),
         (Value::Text(value), _) => {
             let ty = type_of(ty)?;
@@ -196,7 +213,7 @@ fn plain_value(value: &Datum, ty: &SqlType) -> Option<Value> {
         (Datum::Null, _) => Value::Null,
         (Datum::Text(value), SqlType::Text | SqlType::Varchar(_)) => Value::Text(value.to_string()),
         (Datum::Bpchar(value), SqlType::Char(_)) => Value::Text(value.trim_end_matches(' ').to_owned()),
-        (_, SqlType::Text) => return None,
+        (_, SqlType::Text | SqlType::Exact(_)) => return None,
         (Datum::Bool(value), _) => Value::Bool(*value),
         (Datum::Int2(value), _) => Value::Int2(*value),
         (Datum::Int4(value), _) => Value::Int4(*value),
@@ -226,7 +243,7 @@ fn plain_value(value: &Datum, ty: &SqlType) -> Option<Value> {
 pub fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
     if let (Datum::Array(array), SqlType::Array(_)) = (value, ty) {
         if !matches!(array.dimensions(), [] | [atoll_sql::types::Dimension { lower: 1, .. }]) {
-            return Err(Error::unsupported("a column can only hold arrays with one dimension that starts at 1"));
+            return Err(Error::unsupported("this column can only hold arrays with one dimension that starts at 1"));
         }
         let elements = array.elements().iter().map(|element| to_stored(element, element_type(ty)));
         return elements.collect::<Result<_>>().map(Value::Array);
@@ -241,6 +258,7 @@ pub fn to_stored(value: &Datum, ty: &SqlType) -> Result<Value> {
     }
     let text = value.try_to_text(&Settings::default())?;
     match (value, ty) {
+        (Datum::Numeric(_), SqlType::Exact(exact @ ExactType::Numeric(None))) => Ok(Value::exact(exact, text)),
         (Datum::Uuid(_), SqlType::Uuid) => Ok(Value::Text(text)),
         (_, SqlType::Char(length)) => Ok(Value::Text(text::fit_char(&text, *length)?.trim_end_matches(' ').to_owned())),
         (_, SqlType::Interval) => atoll_ports::rows::interval(&text).and_then(|_| text::parse(ty, &text)),
@@ -273,6 +291,15 @@ pub fn equal_stored(value: &Datum, ty: &SqlType) -> Option<Value> {
             let stored = to_stored(value, ty).ok()?;
             from_stored(stored.clone(), ty).and_then(|back| back.equals(value)).ok()?.then_some(stored)
         }
+    }
+}
+
+/// Converts a value of a stored row for a result column of type `to`.
+pub(crate) fn stored_to_result(value: Value, from: &SqlType, to: &SqlType, settings: &Settings) -> Result<Value> {
+    match (value, to) {
+        (Value::Exact(value), SqlType::Numeric(None) | SqlType::Jsonb) => Ok(Value::Text(value.into_text())),
+        (value @ Value::Exact(_), _) => to_result(&from_stored(value, from)?, to, settings),
+        (value, _) => Ok(value),
     }
 }
 

@@ -133,6 +133,17 @@ pub fn build<'a>(ty: &SqlType, len: usize, values: impl Iterator<Item = &'a Valu
         | SqlType::Json
         | SqlType::Jsonb
         | SqlType::Inet => with!(StringBuilder::new(), Text),
+        SqlType::Exact(_) => {
+            let mut builder = StringBuilder::new();
+            for value in values {
+                match value {
+                    Value::Exact(exact) => builder.append_value(exact.text()),
+                    Value::Null => builder.append_null(),
+                    other => return Err(mismatch(ty, other)),
+                }
+            }
+            Arc::new(builder.finish())
+        }
         SqlType::Bytea => with!(BinaryBuilder::new(), Bytea),
         SqlType::Date => with!(Date32Builder::with_capacity(len), Date),
         SqlType::Time(_) => with!(Time64MicrosecondBuilder::with_capacity(len), Time),

@@ -3,8 +3,8 @@
 
 use arrow_array::{Array, RecordBatch};
 use atoll_model::{
-    Column, ColumnId, ErrorKind, Fragment, FragmentBounds, FragmentId, Fragmentation, Index, IndexId, ReadBalance,
-    RelationId, Replication, Row, SiteId, SqlType, Table, Value,
+    Column, ColumnId, ErrorKind, ExactType, Fragment, FragmentBounds, FragmentId, Fragmentation, Index, IndexId,
+    ReadBalance, RelationId, Replication, Row, SiteId, SqlType, Table, Value,
 };
 use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{Isolation, LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
@@ -229,6 +229,7 @@ fn array_equals(array: &dyn Array, value: &Value) -> bool {
         }
         Value::Numeric(v, _) => array.as_primitive::<Decimal128Type>().value(0) == *v,
         Value::Text(v) => array.as_string::<i32>().value(0) == v,
+        Value::Exact(v) => array.as_string::<i32>().value(0) == v.text(),
         Value::Bytea(v) => array.as_binary::<i32>().value(0) == v,
         Value::Date(v) => array.as_primitive::<Date32Type>().value(0) == *v,
         Value::Time(v) => array.as_primitive::<Time64MicrosecondType>().value(0) == *v,
@@ -238,6 +239,27 @@ fn array_equals(array: &dyn Array, value: &Value) -> bool {
             list.len() == items.len() && items.iter().enumerate().all(|(i, v)| array_equals(&list.slice(i, 1), v))
         }
     }
+}
+
+#[tokio::test]
+async fn exact_keys_ignore_the_scale_but_rows_keep_it() -> TestResult {
+    let (_dir, store, space) = store()?;
+    let ty = ExactType::Numeric(None);
+    let columns = [(0, "k"), (1, "u")].map(|(id, name)| column(id, name, SqlType::Exact(ty.clone()), true));
+    let codec = codec(table(columns.into(), &[0], vec![index(1, "t_u_key", &[1], true)]));
+    let row = |texts: &[&str]| -> Row { texts.iter().map(|text| Value::exact(&ty, (*text).to_owned())).collect() };
+    let (old, new) = (row(&["1.0", "2.0"]), row(&["1.00", "2"]));
+    let txn = store.begin(TxnOptions::default());
+    let context = write_context(&txn, &space);
+    codec.apply(context, &[Change::Insert(old.clone())]).await?;
+    codec.apply(context, &[Change::Update { old, new: new.clone() }]).await?;
+    assert_eq!(codec.get(&txn, &space, FRAGMENT, &row(&["1"]))?, Some(new.clone()));
+    assert_eq!(codec.find_unique(context, 1, &row(&["2.000"]), LockMode::Shared).await?, Some(new));
+    for duplicate in [["1", "3"], ["4", "2.00"]] {
+        let result = codec.apply(context, &[Change::Insert(row(&duplicate))]).await;
+        assert_eq!(result.map_err(|error| error.kind()), Err(ErrorKind::UniqueViolation));
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -115,9 +115,13 @@ impl ColumnBuilder {
             }
             SqlType::Uuid => ColumnBuilder::Uuid(StringBuilder::new()),
             SqlType::Interval => ColumnBuilder::Interval(IntervalMonthDayNanoBuilder::new()),
-            SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json | SqlType::Jsonb | SqlType::Inet => {
-                ColumnBuilder::Text(StringBuilder::new(), ty.clone())
-            }
+            SqlType::Text
+            | SqlType::Varchar(_)
+            | SqlType::Char(_)
+            | SqlType::Json
+            | SqlType::Jsonb
+            | SqlType::Inet
+            | SqlType::Exact(_) => ColumnBuilder::Text(StringBuilder::new(), ty.clone()),
             SqlType::Bytea => ColumnBuilder::Bytea(BinaryBuilder::new()),
             SqlType::Date => ColumnBuilder::Date(primitive(ty)),
             SqlType::Time(_) => ColumnBuilder::Time(primitive(ty)),
@@ -153,6 +157,7 @@ impl ColumnBuilder {
             (ColumnBuilder::Float8(b), Value::Float8(v)) => b.append_value(*v),
             (ColumnBuilder::Numeric(b, scale), Value::Numeric(v, s)) if s == scale => b.append_value(*v),
             (ColumnBuilder::Text(b, _) | ColumnBuilder::Uuid(b), Value::Text(v)) => b.append_value(v),
+            (ColumnBuilder::Text(b, SqlType::Exact(_)), Value::Exact(v)) => b.append_value(v.text()),
             (ColumnBuilder::Interval(b), Value::Text(v)) => b.append_value(atoll_ports::rows::interval(v)?),
             (ColumnBuilder::Bytea(b), Value::Bytea(v)) => b.append_value(v),
             (ColumnBuilder::Date(b), Value::Date(v)) => b.append_value(*v),

@@ -25,6 +25,19 @@ pub(super) trait Dialect {
 
     /// Returns the placeholder for parameter `number` (from 1), which is compared with the column at a position.
     fn parameter(&self, position: usize, number: usize) -> String;
+
+    /// Locates a value that the site's column at a position cannot hold. Returns `None` if it can.
+    fn unstorable(&self, _position: usize, _value: &Value) -> Option<Unstorable> {
+        None
+    }
+}
+
+/// The place of a value among the values that a column can hold, if it is not one of them.
+pub(super) enum Unstorable {
+    BelowAll,
+    JustBelow(Value),
+    JustAbove(Value),
+    AboveAll,
 }
 
 /// Builds a condition and collects the values of its parameters.
@@ -95,6 +108,9 @@ impl<'a, D: Dialect> Condition<'a, D> {
         match first {
             RangeBound::Min => (!is_upper).to_string(),
             RangeBound::Max => is_upper.to_string(),
+            RangeBound::Value(value) if self.dialect.unstorable(*position, value).is_some() => {
+                self.compare(*position, value, BoundKind { is_upper, is_strict: true }).unwrap_or_else(|| "true".into())
+            }
             RangeBound::Value(value) => {
                 let column = self.dialect.ordering_operand(*position);
                 let (strict_parameter, equal_parameter) =
@@ -157,11 +173,17 @@ impl<'a, D: Dialect> Condition<'a, D> {
         let column = self.dialect.ordering_operand(position);
         let Column { ty, not_null, .. } = &self.dialect.table().columns[position];
         let nullable = !not_null;
-        // If the bound is more precise than the column, truncate it. An upper bound then becomes inclusive, and a lower
-        // bound strict.
-        let truncated = truncate_to_precision(ty, value);
-        let (value, is_strict) =
-            truncated.as_ref().map_or((value, kind.is_strict), |truncated| (truncated, !kind.is_upper));
+        // Replace a bound that the column cannot hold with an equivalent one.
+        let unstorable = self.dialect.unstorable(position, value);
+        let unstorable = unstorable.or_else(|| truncate_to_precision(ty, value).map(Unstorable::JustAbove));
+        let (value, is_strict) = match &unstorable {
+            None => (value, kind.is_strict),
+            Some(Unstorable::BelowAll) => return kind.is_upper.then(|| "false".into()),
+            Some(Unstorable::JustBelow(next)) => (next, kind.is_upper),
+            Some(Unstorable::JustAbove(previous)) => (previous, !kind.is_upper),
+            // Only NULL sorts later.
+            Some(Unstorable::AboveAll) => (&Value::Null, kind.is_upper),
+        };
         Some(match (kind.is_upper, is_strict, value.is_null()) {
             (false, true, true) => "false".into(),
             (false, false, true) => format!("{column} IS NULL"),
@@ -184,7 +206,9 @@ impl<'a, D: Dialect> Condition<'a, D> {
         if value.is_null() {
             return format!("{column} IS NULL");
         }
-        if has_more_digits(&self.dialect.table().columns[position].ty, value) {
+        if self.dialect.unstorable(position, value).is_some()
+            || has_more_digits(&self.dialect.table().columns[position].ty, value)
+        {
             return "false".into();
         }
         let parameter = self.parameter(position, value);

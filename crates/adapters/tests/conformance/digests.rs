@@ -124,7 +124,7 @@ fn samples(special_floats: bool) -> Vec<(SqlType, Vec<Value>)> {
 /// single type that the site cannot digest would disable site-side digests for the whole table.
 pub async fn digest_of_every_type(fixture: &Fixture) -> TestResult {
     let samples = samples(fixture.capabilities.special_floats);
-    for (ty, values) in &samples {
+    for (ty, values) in samples.iter().chain(&crate::exact::samples()?) {
         let columns = vec![column(1, "id", SqlType::Int4, true), column(2, "v", ty.clone(), false)];
         let replica = fixture.create(&Arc::new(table("one type", columns, 1, vec![]))).await?;
         let all: Vec<Row> = std::iter::once(&Value::Null)

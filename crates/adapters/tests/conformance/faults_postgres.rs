@@ -160,8 +160,7 @@ async fn rejects_unrepresentable_values() -> TestResult {
     let server = Server::start().await?;
     let site = postgres(1, &server.url("postgres"), &[])?;
     for (n, (ty, declared, value, kind)) in [
-        (SqlType::Date, "date", "infinity", ErrorKind::DatetimeOverflow),
-        (SqlType::Timestamp(None), "timestamp", "-infinity", ErrorKind::DatetimeOverflow),
+        (SqlType::Timestamp(None), "timestamp", "294276-01-01", ErrorKind::DatetimeOverflow),
         (SqlType::Numeric(None), "numeric", "NaN", ErrorKind::NumericOutOfRange),
         (SqlType::Numeric(None), "numeric", "1e30", ErrorKind::NumericOutOfRange),
         (SqlType::Numeric(None), "numeric", "0.12345678901", ErrorKind::NumericOutOfRange),

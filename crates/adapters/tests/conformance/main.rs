@@ -8,6 +8,7 @@ mod deferred_inserts;
 mod definitions;
 mod digests;
 mod epochs;
+mod exact;
 mod faults;
 mod faults_mysql;
 mod faults_postgres;
@@ -79,6 +80,7 @@ mod conforms {
         transactions: writes_are_invisible_before_commit, one_snapshot_for_a_statement, one_snapshot_for_a_transaction,
             own_writes, dropping_rolls_back, rollback_during_a_call, read_only, lost_updates, write_skew, serializable_locks_reads, deadlocks,
             savepoints, failed_calls, statistics;
+        exact: values_keep_their_text, numeric_keys_ignore_the_scale;
         writes: uniqueness, changed_in_place, exchanged_values, many_rows, deletes_apply_before_inserts, delete_and_reinsert;
         locks: exclusive_and_shared, changed_rows, skipped_rows, locks_end_with_their_transaction, missing_rows, many_keys,
             unique_values, values_without_rows, values_over_fragments, stricter_levels_see_new_values;

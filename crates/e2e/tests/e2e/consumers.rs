@@ -377,9 +377,8 @@ fn tables_from_queries_keep_fractional_digits() {
     let query = "WITH q AS (SELECT n / 3 AS third, n * n AS square, fine + 1 AS fine, round(n / 3, 2) FROM t) TABLE q";
     run(&mut client, &format!("CREATE TABLE copied AS {query}; CREATE MATERIALIZED VIEW v AS {query} WITH NO DATA"));
     assert_eq!(rows(&mut client, "TABLE copied"), ["0.33333333333333333333,1,1.000000000001,0.33"]);
-    // This quotient has more digits than the view's column.
     run(&mut client, "UPDATE t SET n = 0.0000000002; REFRESH MATERIALIZED VIEW v");
-    assert_eq!(rows(&mut client, "TABLE v"), ["0.00000000006666666667,0.00000000000000000004,1.000000000001,0"]);
+    assert_eq!(rows(&mut client, "TABLE v"), rows(&mut client, query));
 }
 
 #[test]

@@ -204,11 +204,11 @@ fn reject_file_contains_unconverted_rows() {
     }
 }
 
-/// Atoll's `numeric` supports neither NaN nor infinity, so rows with these values are rejected.
+/// A `numeric` of up to 38 declared digits holds neither NaN nor infinity, so rows with these values are rejected.
 #[test]
 fn rejects_rows_with_unrepresentable_numbers() {
     let server = Atoll::start();
-    query_scalar(&server, "CREATE TABLE m (id int PRIMARY KEY, v numeric, d float8)");
+    query_scalar(&server, "CREATE TABLE m (id int PRIMARY KEY, v numeric(9), d float8)");
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let file = directory.path().join("m.csv");
     std::fs::write(&file, "id,v,d\n1,1,NaN\n2,NaN,1\n3,3,3\n4,-Infinity,1\n5,5,Infinity\n")

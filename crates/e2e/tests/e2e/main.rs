@@ -19,6 +19,7 @@ mod deployment;
 mod differential;
 mod documents;
 mod driver;
+mod exact_columns;
 mod examples;
 mod failover_example;
 mod faults;

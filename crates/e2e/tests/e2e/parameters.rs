@@ -15,8 +15,8 @@ const TIMESTAMP: u32 = 1114;
 type EdgeCase = (&'static str, u32, &'static str, Vec<u8>);
 
 /// Encodes a `numeric` in binary format. The digits are in base 10,000.
-fn numeric(weight: i16, sign: i16, digits: &[i16]) -> Vec<u8> {
-    [digits.len() as i16, weight, sign, 0].iter().chain(digits).flat_map(|n| n.to_be_bytes()).collect()
+fn numeric(weight: i16, sign: i16, scale: i16, digits: &[i16]) -> Vec<u8> {
+    [digits.len() as i16, weight, sign, scale].iter().chain(digits).flat_map(|n| n.to_be_bytes()).collect()
 }
 
 fn edge_cases() -> Vec<EdgeCase> {
@@ -35,9 +35,9 @@ fn edge_cases() -> Vec<EdgeCase> {
         ("int2", 21, "-32768", i16::MIN.to_be_bytes().to_vec()),
         ("int4", 23, "2147483647", i32::MAX.to_be_bytes().to_vec()),
         ("int8", 20, "-9223372036854775808", i64::MIN.to_be_bytes().to_vec()),
-        ("numeric", NUMERIC, "NaN", numeric(0, -0x4000, &[])),
-        ("numeric", NUMERIC, "-9e37", numeric(9, 0x4000, &[90])),
-        ("numeric", NUMERIC, "1e-38", numeric(-10, 0, &[100])),
+        ("numeric", NUMERIC, "NaN", numeric(0, -0x4000, 0, &[])),
+        ("numeric", NUMERIC, "-9e37", numeric(9, 0x4000, 0, &[90])),
+        ("numeric", NUMERIC, "1e-38", numeric(-10, 0, 38, &[100])),
         ("bool", 16, "t", vec![1]),
         ("text", 25, "", vec![]),
         ("text", 25, "NaN", b"NaN".to_vec()),
@@ -131,7 +131,7 @@ fn numeric_parameters_keep_their_digits() {
     run(&mut client, "CREATE TABLE t (id serial PRIMARY KEY, n numeric(38,18))");
     run(&mut client, "CREATE TABLE keyed (n numeric(38,18) PRIMARY KEY, name text)");
     run(&mut client, &format!("INSERT INTO keyed VALUES ({EXACT}, 'exact'), (0.123456789, 'rounded')"));
-    let exact = ("numeric", NUMERIC, EXACT, numeric(-1, 0, &[1234, 5678, 9012, 3456, 7800]));
+    let exact = ("numeric", NUMERIC, EXACT, numeric(-1, 0, 18, &[1234, 5678, 9012, 3456, 7800]));
     for sql in [
         "INSERT INTO t (n) VALUES ($1) RETURNING n",
         "UPDATE t SET n = $1 WHERE id = 1 RETURNING n",

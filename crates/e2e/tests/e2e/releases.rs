@@ -1,6 +1,7 @@
 //! Tests that the data directories of earlier releases in `tests/releases` open intact and return the same results.
 
 use atoll_e2e::server::{Atoll, Server};
+use atoll_e2e::sql_helpers::{connect, expect_sql_error, rows, run};
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -64,4 +65,33 @@ fn opens_data_directory_of_every_release() {
     for release in ["0175601", "bc3b3e3"] {
         assert!(opened.iter().any(|name| name == release), "tests/releases has no data directory for {release}");
     }
+}
+
+/// The `numeric` and `jsonb` columns of this release are not exact, unlike those of new tables.
+#[test]
+fn exact_columns_work_beside_those_of_a_release() {
+    let mut atoll = Atoll::start();
+    replace_data_directory(&mut atoll, &atoll_e2e::repository().join("tests/releases/bc3b3e3/data-bc3b3e3.tar.gz"));
+    atoll.restart().expect("server should start");
+    let client = &mut connect(&atoll);
+    run(
+        client,
+        "CREATE TABLE fresh (n numeric PRIMARY KEY REFERENCES by_number ON DELETE CASCADE,
+                             jb jsonb REFERENCES more_types (jb));
+         CREATE TABLE beside (n numeric PRIMARY KEY) WITH (colocate_with = 'by_number', colocate_on = 'n');
+         INSERT INTO fresh SELECT n * 1.00, '{\"a\": 1.0}' FROM by_number",
+    );
+    assert_eq!(expect_sql_error(client, "INSERT INTO fresh VALUES (0.50000000000001)").0, "23503");
+    assert_eq!(expect_sql_error(client, "INSERT INTO by_number VALUES (0.50000000000001)").0, "22003");
+    run(client, "DELETE FROM by_number WHERE n > 2");
+    assert_eq!(rows(client, "SELECT count(*) FROM fresh"), ["4"]);
+    assert_eq!(rows(client, "SELECT sum(fresh.n) FROM fresh JOIN by_number USING (n)"), ["5.000"]);
+    run(client, "INSERT INTO beside SELECT n FROM fresh");
+    assert_eq!(rows(client, "SELECT count(*) FROM beside JOIN by_number USING (n)"), ["4"]);
+
+    run(client, "CREATE TABLE upgraded (LIKE by_number INCLUDING ALL); INSERT INTO upgraded TABLE fresh");
+    run(client, "ALTER TABLE by_number ADD FOREIGN KEY (n) REFERENCES upgraded, ADD extra numeric DEFAULT 1.10");
+    assert_eq!(expect_sql_error(client, "DELETE FROM upgraded WHERE n = 1").0, "23503");
+    let query = "SELECT b.n, u.n, extra FROM by_number b JOIN upgraded u USING (n) WHERE n = 1";
+    assert_eq!(rows(client, query), ["1,1.00,1.10"]);
 }

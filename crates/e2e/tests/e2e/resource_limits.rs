@@ -1,5 +1,5 @@
 //! Tests that short statements that could take exponential time or gigabytes of memory either succeed or fail with
-//! SQLSTATE 54000.
+//! SQLSTATE 54000 or 53200.
 
 use atoll_e2e::http::request;
 use atoll_e2e::server::Atoll;
@@ -42,7 +42,7 @@ fn deeply_nested_calls_and_ranges_work() {
     assert_eq!(select(nested(30, "CASE WHEN n = 1 THEN 7 ELSE ", "0", " END")), ["7", "0", "0"]);
 }
 
-/// The planner would copy an operand at each level of these statements.
+/// These statements would grow exponentially if an operand were copied at each level.
 #[test]
 fn exponential_statements_run_on_the_row_executor_or_are_rejected() {
     let (_atoll, mut client) = start();
@@ -63,18 +63,18 @@ fn exponential_statements_run_on_the_row_executor_or_are_rejected() {
     // Each level holds twice the rows of the one before it.
     let wide_rows = doubling_cte_query(40).replacen("SELECT n FROM t", "SELECT repeat('x', 1000000) AS n", 1);
     assert_eq!(expect_sql_error(&mut client, &wide_rows).0, "53200");
-    // Only the planner has this form of the function.
-    assert_too_large(&mut client, &format!("SELECT {} AS v FROM t", nested(30, "position(", "s", ", 'a')")));
+    // A parser that backtracks would take exponential time to reject this.
+    let malformed = format!("SELECT {} AS v FROM t", nested(30, "position(", "s", ", 'a')"));
+    assert_eq!(expect_sql_error(&mut client, &malformed).0, "42601");
 }
 
 #[test]
 fn statement_timeout_interrupts_planning() {
     let (_atoll, mut client) = start();
-    // The plan has thousands of nodes. PREPARE only plans and never yields to the runtime, so a timer alone could not
-    // interrupt it. The system view makes the statement need the planner.
-    let prepare = format!("PREPARE p AS {}, atoll.sites", doubling_cte_query(11));
+    // The lowered plan has thousands of nodes, and optimizing it never yields to the runtime.
+    run(&mut client, "SET atoll.small_plans = off");
     run(&mut client, "SET statement_timeout = 1");
-    assert_eq!(expect_sql_error(&mut client, &prepare).0, "57014");
+    assert_eq!(expect_sql_error(&mut client, &doubling_cte_query(11)).0, "57014");
 }
 
 #[test]
@@ -95,14 +95,10 @@ fn huge_results_are_rejected_before_they_are_built() {
     ] {
         assert_too_large(&mut client, &format!("SELECT {expr} AS v FROM t"));
     }
-    // The system view makes these statements need the planner.
+    let large_cte = "WITH w AS (SELECT random(), repeat('x', 1000000) FROM generate_series(1, 100000000)) \
+                     SELECT count(*) FROM w a, w b";
+    assert_eq!(expect_sql_error(&mut client, large_cte).0, "53200");
     let large_batch = "SELECT max(repeat('x', 1000000 + g)) FROM generate_series(1, 80000) g";
-    for sql in [
-        large_batch,
-        "WITH w AS (SELECT random() AS r FROM generate_series(1, 100000000)) SELECT count(*) FROM w a, w b",
-    ] {
-        assert_too_large(&mut client, &format!("{sql}, atoll.sites"));
-    }
     run(&mut client, "SET atoll.small_plans = off");
     assert_eq!(expect_sql_error(&mut client, large_batch).0, "53200");
     // Either error is valid, because the memory pool counts the delimiters too and may be exhausted before the size

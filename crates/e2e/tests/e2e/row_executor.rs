@@ -671,21 +671,6 @@ fn insert_that_writes_in_several_steps_is_atomic() {
 }
 
 #[test]
-fn numeric_without_a_scale_rounds_only_floats_and_text() {
-    let atoll = Atoll::start();
-    let mut client = connect(&atoll);
-    run(&mut client, "CREATE TABLE t (n numeric, list numeric[])");
-    for source in ["VALUES (2 / 3::float8)", "VALUES ('0.666666666666')", "SELECT (2 / 3::float8)::numeric"] {
-        assert_values(&mut client, &format!("INSERT INTO t {source} RETURNING n"), &["0.6666666667"]);
-    }
-    let insert_list = "INSERT INTO t (list) VALUES (ARRAY[1 / 3::float8, 1.5]) RETURNING list";
-    assert_values(&mut client, insert_list, &["{0.3333333333,1.5}"]);
-    for source in ["VALUES (0.666666666666)", "VALUES (-0.666666666666)", "VALUES (2 / 3.0)"] {
-        assert_fails(&mut client, &format!("INSERT INTO t {source}"), "22003");
-    }
-}
-
-#[test]
 fn changes_by_key_check_constraints_and_compare_exactly() {
     on_both_servers(|server| {
         let mut client = connect(server);

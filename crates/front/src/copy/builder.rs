@@ -79,7 +79,8 @@ impl Builder {
             | SqlType::Uuid
             | SqlType::Json
             | SqlType::Jsonb
-            | SqlType::Inet => Builder::Text(StringBuilder::new(), ty.clone()),
+            | SqlType::Inet
+            | SqlType::Exact(_) => Builder::Text(StringBuilder::new(), ty.clone()),
             SqlType::Bytea => Builder::Bytea(BinaryBuilder::new()),
             SqlType::Date => Builder::Date(Date32Builder::new()),
             SqlType::Time(digits) => Builder::Time(Time64MicrosecondBuilder::new(), *digits),
@@ -119,7 +120,8 @@ impl Builder {
             Builder::Float8(b) => b.append_value(text::parse_f64(field)?),
             Builder::Numeric(b, limits) => b.append_value(text::parse_numeric(field, *limits)?.0),
             Builder::Text(b, SqlType::Text) => b.append_value(field),
-            Builder::Text(b, ty) => match text::parse(ty, field)? {
+            Builder::Text(b, ty) => match text::parse_in(ty, field, zone)? {
+                Value::Exact(exact) => b.append_value(exact.text()),
                 Value::Text(canonical) => b.append_value(canonical),
                 other => return Err(Error::internal(format!("value of type {ty} was parsed as {other:?}"))),
             },
@@ -156,6 +158,7 @@ impl Builder {
             (Builder::Float8(b), Value::Float8(v)) => b.append_value(v),
             (Builder::Numeric(b, _), Value::Numeric(v, _)) => b.append_value(v),
             (Builder::Text(b, _), Value::Text(v)) => b.append_value(v),
+            (Builder::Text(b, _), Value::Exact(v)) => b.append_value(v.text()),
             (Builder::Bytea(b), Value::Bytea(v)) => b.append_value(v),
             (Builder::Date(b), Value::Date(v)) => b.append_value(v),
             (Builder::Time(b, _), Value::Time(v)) => b.append_value(v),
@@ -171,6 +174,14 @@ impl Builder {
             }
         }
         Ok(())
+    }
+
+    /// Returns the size of a text column. It can far exceed that of the input, as for the number `1e100000`.
+    pub(super) fn text_bytes(&self) -> usize {
+        match self {
+            Builder::Text(b, _) => b.values_slice().len(),
+            _ => 0,
+        }
     }
 
     fn len(&self) -> usize {

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 
 /// Rows per batch. Large enough to amortize the per-batch overhead and to let the engine work in parallel.
 const BATCH_ROWS: usize = 8192;
-/// Input bytes after which a batch is closed early. Bounds memory use for wide rows.
+/// Bytes of input or decoded text after which a batch is closed early. Bounds memory use for wide rows.
 const BATCH_BYTES: usize = 16 << 20;
 /// Maximum length of a record, in bytes.
 pub(super) const MAX_RECORD: usize = 256 << 20;
@@ -152,7 +152,7 @@ impl Decoder {
 
     /// Returns true if the current batch has reached its row or byte limit.
     fn is_full(&self) -> bool {
-        self.rows >= BATCH_ROWS || self.bytes >= BATCH_BYTES
+        self.rows >= BATCH_ROWS || self.bytes.max(self.builders.iter().map(Builder::text_bytes).sum()) >= BATCH_BYTES
     }
 
     /// Counts a row of `bytes` bytes. Returns true if the batch is now full.

@@ -321,3 +321,20 @@ fn decodes_binary_rows_and_rejects_corrupt_data() {
     assert_eq!(decode(&binary, &types, b"1\tab\n", &[9]).expect_err("text").0, ErrorKind::BadCopyFormat);
     assert_eq!(decode(&binary, &types, b"", &[9]).expect_err("nothing").0, ErrorKind::BadCopyFormat);
 }
+
+#[test]
+fn exact_values_survive_text_and_binary_formats() {
+    let array = SqlType::Array(Box::new(SqlType::Numeric(None)));
+    let types = [SqlType::Numeric(None), SqlType::Interval, SqlType::Jsonb, array, SqlType::Date].map(|ty| ty.exact());
+    let rows = "1.500\t3000000:00:00\t[1.0]\t[0:1][1:1]={{1.10},{NULL}}\tinfinity\nNaN\t1 day\t{}\t{}\t-infinity\n";
+    let (text, binary) = (options(CopyFormat::Text), options(CopyFormat::Binary));
+    let batches = decode(&text, &types, rows.as_bytes(), &[]).expect("valid text");
+    let batches = decode(&binary, &types, &encode_batches(&binary, &types, &batches), &[]).expect("valid binary data");
+    assert_eq!(String::from_utf8_lossy(&encode_batches(&text, &types, &batches)), rows);
+}
+
+#[test]
+fn expanded_values_close_a_batch_early() {
+    let (types, rows) = ([SqlType::Numeric(None).exact()], "1e131000\n".repeat(130));
+    assert_eq!(decode(&options(CopyFormat::Text), &types, rows.as_bytes(), &[]).map(|batches| batches.len()), Ok(2));
+}

@@ -5,8 +5,9 @@
 
 use crate::cells::{Cell, item_type};
 use crate::encode::write_text;
+use crate::params::{self, MAX_DIMENSIONS};
 use atoll_model::text;
-use atoll_model::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
+use atoll_model::{Error, ErrorKind, Result, SqlType, Value, Zone};
 use serde_json::value::RawValue;
 
 /// Writes a value as JSON, formatting timestamps in `zone`.
@@ -17,7 +18,7 @@ pub(super) fn write(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut Vec<u8>
         Cell::Float4(v) if !v.is_finite() => write_quoted(ty, cell, zone, out),
         Cell::Float8(v) if !v.is_finite() => write_quoted(ty, cell, zone, out),
         Cell::Int(_) | Cell::Float4(_) | Cell::Float8(_) | Cell::Numeric(..) => write_text(ty, cell, zone, out),
-        Cell::Text(v) if matches!(ty, SqlType::Json | SqlType::Jsonb) && text::check_json(v).is_ok() => {
+        Cell::Text(v) if is_json(ty) && text::check_json(v).is_ok() => {
             out.extend_from_slice(v.as_bytes());
         }
         Cell::Text(v) if matches!(ty, SqlType::Numeric(_)) && v.ends_with(|c: char| c.is_ascii_digit()) => {
@@ -91,22 +92,27 @@ impl RawParam {
     /// # Errors
     /// 22P02, or another parse error of the type.
     pub(super) fn value(&self, ty: &SqlType, zone: &Zone) -> Result<Value> {
+        self.text(ty)?.map_or(Ok(Value::Null), |input| params::parse_parameter(ty, &input, zone))
+    }
+
+    /// Like [`RawParam::value`], for comparing and printing the values of a key column. Nothing is rounded.
+    pub(super) fn key_value(&self, column_type: &SqlType) -> Result<Value> {
+        let ty = column_type.parameter_type();
+        self.text(&ty)?.map_or(Ok(Value::Null), |input| text::parse(&ty.exact(), &input))
+    }
+
+    /// Returns the value in PostgreSQL's text format for `ty`, or `None` for NULL.
+    fn text(&self, ty: &SqlType) -> Result<Option<String>> {
         match self {
-            RawParam::Json(json) => json_to_value(ty, json, zone),
-            RawParam::Document(json) if matches!(ty, SqlType::Json | SqlType::Jsonb) && json.get() != "null" => {
-                text::parse(ty, json.get())
-            }
-            RawParam::Document(json) => json_to_value(ty, json, zone),
-            RawParam::Missing => Ok(Value::Null),
+            RawParam::Document(json) if is_json(ty) && json.get() != "null" => Ok(Some(json.get().to_owned())),
+            RawParam::Json(json) | RawParam::Document(json) => json_to_text(ty, json),
+            RawParam::Missing => Ok(None),
             RawParam::UrlValues(texts) => match (ty, texts.as_slice()) {
-                // A single value that is not an array literal becomes a one-element array.
-                (SqlType::Array(item), [one]) if !one.starts_with('{') => {
-                    Ok(Value::Array(vec![text::parse_parameter(item, one, zone)?]))
+                (_, [one]) if !matches!(ty, SqlType::Array(_)) || is_array_literal(one) => Ok(Some(one.clone())),
+                (SqlType::Array(_), texts) => {
+                    let elements: Vec<String> = texts.iter().map(|text| quote_element(text)).collect();
+                    Ok(Some(format!("{{{}}}", elements.join(","))))
                 }
-                (_, [one]) => text::parse_parameter(ty, one, zone),
-                (SqlType::Array(item), texts) => Ok(Value::Array(
-                    texts.iter().map(|text| text::parse_parameter(item, text, zone)).collect::<Result<_>>()?,
-                )),
                 _ => Err(Error::new(
                     ErrorKind::InvalidText,
                     format!("parameter of type {ty} accepts one value, but {} were given", texts.len()),
@@ -116,29 +122,53 @@ impl RawParam {
     }
 }
 
-/// Converts JSON to a value of type `ty` without losing precision.
-fn json_to_value(ty: &SqlType, json: &RawValue, zone: &Zone) -> Result<Value> {
-    let invalid_json = |e: serde_json::Error| Error::new(ErrorKind::InvalidText, format!("invalid JSON: {e}"));
-    let json_text = json.get();
-    match (ty, json_text.as_bytes().first()) {
-        (_, Some(b'n')) => Ok(Value::Null),
-        (SqlType::Array(item), Some(b'[')) => {
-            let items: Vec<Box<RawValue>> = serde_json::from_str(json_text).map_err(invalid_json)?;
-            let mut budget = TextBudget::default();
-            let items = items.iter().map(|json| budget.admit(json_to_value(item, json, zone)?));
-            Ok(Value::Array(items.collect::<Result<_>>()?))
-        }
-        (_, Some(b'"')) => {
-            let text: String = serde_json::from_str(json_text).map_err(invalid_json)?;
-            text::parse_parameter(ty, &text, zone)
-        }
-        (SqlType::Json | SqlType::Jsonb, _) => text::parse(ty, json_text),
-        (_, Some(open @ (b'[' | b'{'))) => Err(Error::new(
+fn is_json(ty: &SqlType) -> bool {
+    matches!(ty, SqlType::Json | SqlType::Jsonb)
+}
+
+/// Returns true for a text such as `{1,2}` or `[0:1]={1,2}`.
+fn is_array_literal(text: &str) -> bool {
+    let after_bounds = text.trim_start_matches(|c: char| c.is_ascii_digit() || "[]:-".contains(c));
+    text.starts_with('{') || (text.starts_with('[') && after_bounds.starts_with("={"))
+}
+
+fn quote_element(text: &str) -> String {
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+fn invalid_json(error: serde_json::Error) -> Error {
+    Error::new(ErrorKind::InvalidText, format!("invalid JSON: {error}"))
+}
+
+/// Converts JSON to the text format of `ty` without losing precision.
+fn json_to_text(ty: &SqlType, json: &RawValue) -> Result<Option<String>> {
+    match (ty, json.get().as_bytes().first()) {
+        (_, Some(b'n')) => Ok(None),
+        (SqlType::Array(item), Some(b'[')) => array_literal(item, json, MAX_DIMENSIONS).map(Some),
+        (_, Some(b'"')) => serde_json::from_str(json.get()).map_err(invalid_json),
+        (_, Some(open @ (b'[' | b'{'))) if !is_json(ty) => Err(Error::new(
             ErrorKind::InvalidText,
             format!("parameter of type {ty} cannot be a JSON {}", if *open == b'[' { "array" } else { "object" }),
         )),
-        _ => text::parse_parameter(ty, json_text, &Zone::UTC),
+        _ => Ok(Some(json.get().to_owned())),
     }
+}
+
+/// Converts a JSON array. A nested array is a further dimension, unless the elements are JSON documents.
+fn array_literal(item: &SqlType, json: &RawValue, max_dimensions: usize) -> Result<String> {
+    let mut literal = String::from("{");
+    for element in serde_json::from_str::<Vec<&RawValue>>(json.get()).map_err(invalid_json)? {
+        if literal.len() > 1 {
+            literal.push(',');
+        }
+        if element.get().starts_with('[') && !is_json(item) && max_dimensions > 1 {
+            literal.push_str(&array_literal(item_type(item), element, max_dimensions - 1)?);
+        } else {
+            literal.push_str(json_to_text(item, element)?.as_deref().map(quote_element).as_deref().unwrap_or("NULL"));
+        }
+    }
+    literal.push('}');
+    Ok(literal)
 }
 
 #[cfg(test)]
@@ -188,6 +218,12 @@ mod tests {
         let exact = SqlType::Numeric(Some((38, 20)));
         let digits = Some(Value::Numeric(12_345_678_901_234_567_890, 20));
         assert_eq!(read(&exact, "0.12345678901234567890"), digits, "no digit is lost");
+        assert_eq!(read(&SqlType::Numeric(None), "\"NaN\""), text("NaN"));
+        assert_eq!(read(&array, "[[1], [null]]"), text(r#"{{"1"},{NULL}}"#));
+        assert_eq!(read(&array, "[[1], 2]"), None);
+        let strings = ["NULL", "", "a\\\"b"].map(|text| Value::Text(text.into()));
+        let text_array = SqlType::Array(Box::new(SqlType::Text));
+        assert_eq!(read(&text_array, r#"["NULL", "", "a\\\"b"]"#), Some(Value::Array(strings.into())));
 
         // In a document, a string stays a JSON string for `jsonb`.
         let field = |ty: &SqlType, json: &str| RawParam::Document(raw(json)).value(ty, &Zone::UTC).ok();

@@ -45,9 +45,13 @@ use std::sync::Arc;
 /// - 4 adds replica groups.
 /// - 5 adds leaderless tables, repartitioning, salted keys and `auto_split`.
 /// - 6 adds lost fragments, which have no up-to-date replica left.
+/// - 7 adds columns of [exact types](crate::ExactType).
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
-pub const CATALOG_FORMAT: u32 = 6;
+pub const CATALOG_FORMAT: u32 = 7;
+
+/// The oldest [format](CATALOG_FORMAT) that has columns of exact types.
+pub const EXACT_TYPES_FORMAT: u32 = 7;
 
 /// The name of the site that is created in a new data directory.
 pub const DEFAULT_SITE: &str = "main";
@@ -278,6 +282,9 @@ impl Catalog {
     /// Returns the oldest [format](CATALOG_FORMAT) that can represent this catalog. Older releases can therefore open a
     /// catalog that uses no newer features.
     pub fn written_format(&self) -> u32 {
+        if self.uses_exact_types() {
+            return EXACT_TYPES_FORMAT;
+        }
         if self.lost_fragments().next().is_some() {
             return 6;
         }
@@ -294,6 +301,11 @@ impl Catalog {
             && self.services.is_empty()
             && self.table(BLOBS_TABLE).is_none();
         if fits_format_2 { 2 } else { 3 }
+    }
+
+    /// Returns true if any column has an [exact type](crate::ExactType).
+    pub fn uses_exact_types(&self) -> bool {
+        self.tables.values().flat_map(|table| &table.columns).any(|column| column.ty.is_exact())
     }
 
     /// Looks up a service by name.

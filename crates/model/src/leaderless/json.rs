@@ -2,7 +2,8 @@
 
 use super::Rules;
 use super::version::ColumnResolution;
-use crate::{SqlType, Value, text};
+use crate::text::{self, ArrayValue, decimal};
+use crate::{ExactType, ExactValue, SqlType, Value, Zone};
 use std::collections::BTreeMap;
 
 /// Formats a row as a JSON object, omitting the siblings column.
@@ -52,10 +53,28 @@ fn value(ty: &SqlType, datum: &Value) -> String {
         (_, Value::Bool(flag)) => flag.to_string(),
         (SqlType::Json | SqlType::Jsonb, Value::Text(json)) => json.clone(),
         (SqlType::Array(item), Value::Array(items)) => array(&items.iter().map(|x| value(item, x)).collect::<Vec<_>>()),
+        (_, Value::Exact(datum)) => exact(datum),
         (_, Value::Int2(_) | Value::Int4(_) | Value::Int8(_) | Value::Numeric(..)) => text::to_text(ty, datum),
         (_, Value::Float4(number)) if number.is_finite() => text::to_text(ty, datum),
         (_, Value::Float8(number)) if number.is_finite() => text::to_text(ty, datum),
         _ => string(&text::to_text(ty, datum)),
+    }
+}
+
+fn exact(datum: &ExactValue) -> String {
+    let text = datum.text();
+    match datum.ty() {
+        ExactType::Jsonb => text.to_owned(),
+        ExactType::Numeric(_) if decimal::is_plain(text) => text.to_owned(),
+        ExactType::Numeric(_) | ExactType::Interval => string(text),
+        ExactType::Array(item) => {
+            let Ok(parsed) = ArrayValue::parse(item, text, &Zone::UTC) else { return string(text) };
+            let mut items: Vec<String> = parsed.elements.iter().map(|element| value(item, element)).collect();
+            for (_, length) in parsed.dimensions.iter().skip(1).rev() {
+                items = items.chunks(*length as usize).map(array).collect();
+            }
+            array(&items)
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! Invariant: every visible value was written to that column, or is a sum or union of such values. The row therefore
 //! satisfies NOT NULL and single-column CHECK constraints.
 
-use super::version::{ColumnResolution, Element, Share, Write, counter_value, is_same, saturated};
+use super::version::{ColumnResolution, Element, Share, Write, counter_value, saturated};
 use super::{Dot, Rules, Version, json};
 use crate::{ColumnId, Conflict, Merge, Row, Value};
 use serde::{Deserialize, Serialize};
@@ -190,7 +190,7 @@ impl Version {
         for (position, column) in rules.columns_with(ColumnResolution::Replaced) {
             let (cell, winner) = (write.cell(column), self.winning_write(rules, column).or(deletion));
             if winner.is_some_and(|winner| !winner.saw(cell))
-                && visible.is_none_or(|visible| !is_same(&visible[position], &row[position]))
+                && visible.is_none_or(|visible| !visible[position].is_same_as(&row[position]))
             {
                 discarded.entry(cell).or_default().push(position);
             }

@@ -304,9 +304,9 @@ impl Version {
     /// Returns the write that last set each column after a write of `row`. Unchanged columns keep their previous dot,
     /// except that an UPDATE which changes nothing counts as writing all columns.
     fn cells_after(&self, rules: Rules<'_>, dot: Dot, before: &Row, row: &Row) -> Vec<(ColumnId, Dot)> {
-        let is_unchanged = before.iter().zip(row).all(|(old, new)| is_same(old, new));
+        let is_unchanged = before.iter().zip(row).all(|(old, new)| old.is_same_as(new));
         let cell = |(position, column): (usize, ColumnId)| match self.winning_write(rules, column) {
-            Some(source) if !is_unchanged && is_same(&before[position], &row[position]) => {
+            Some(source) if !is_unchanged && before[position].is_same_as(&row[position]) => {
                 (column, source.cell(column))
             }
             _ => (column, dot),
@@ -384,11 +384,6 @@ pub(super) fn counter_value(column: ColumnId, added_shares: &[Share], removed_sh
 
 pub(super) fn saturated(sum: i128) -> Value {
     Value::Int8(i64::try_from(sum).unwrap_or(if sum < 0 { i64::MIN } else { i64::MAX }))
-}
-
-/// Compares two values for equality, treating NaN as equal to itself.
-pub(super) fn is_same(a: &Value, b: &Value) -> bool {
-    a == b || a.matches(b)
 }
 
 /// Iterates over the elements of a text array, yielding `None` for NULL.

@@ -3,6 +3,10 @@
 //! Invariant: as in PostgreSQL, an element is quoted if and only if it is empty, spells NULL, or contains a brace,
 //! quote, backslash, comma or whitespace.
 
+mod dimensions;
+
+pub use dimensions::ArrayValue;
+
 use super::{excerpt, parse_in, to_text_in};
 use crate::{Error, ErrorKind, Result, SqlType, TextBudget, Value, Zone};
 
@@ -11,6 +15,10 @@ const MAX_DEPTH: usize = 6;
 
 fn malformed(text: &str, detail: &str) -> Error {
     Error::new(ErrorKind::InvalidText, format!("malformed array literal: \"{}\"", excerpt(text))).detail(detail)
+}
+
+fn too_many_dimensions() -> Error {
+    Error::new(ErrorKind::ProgramLimit, format!("number of array dimensions exceeds the maximum allowed ({MAX_DEPTH})"))
 }
 
 /// Parses an array with elements of type `item`, using the given session time zone.
@@ -62,10 +70,7 @@ impl Reader<'_> {
 
     fn array(&mut self, item: &SqlType, depth: usize) -> Result<Vec<Value>> {
         if depth >= MAX_DEPTH {
-            return Err(Error::new(
-                ErrorKind::ProgramLimit,
-                format!("number of array dimensions exceeds the maximum allowed ({MAX_DEPTH})"),
-            ));
+            return Err(too_many_dimensions());
         }
         if !self.eat('{') {
             return Err(self.syntax_error("Array value must start with \"{\" or dimension information."));

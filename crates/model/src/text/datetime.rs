@@ -7,18 +7,24 @@
 use super::{excerpt, number::write_int};
 use crate::zone::offset_text;
 use crate::{Error, ErrorKind, Result, Zone};
+use infinity::{INFINITE_DATES, INFINITE_TIMESTAMPS};
 use std::ops::RangeInclusive;
 
+mod infinity;
 mod styles;
 
+pub use infinity::{
+    DATE_INFINITY, DATE_NEG_INFINITY, TIMESTAMP_INFINITY, TIMESTAMP_NEG_INFINITY, date_from_postgres, date_to_postgres,
+    timestamp_from_postgres, timestamp_to_postgres,
+};
 pub use styles::{DateForm, DateOrder, DateStyle};
 
 const MICROS_PER_SECOND: i64 = 1_000_000;
 const MICROS_PER_DAY: i64 = 86_400 * MICROS_PER_SECOND;
 /// PostgreSQL's dates, from 4714-11-24 BC to 5874897-12-31, as days since 1970.
 pub const DATES: RangeInclusive<i64> = -2_440_588..=2_145_042_905;
-/// The supported timestamps: from the start of the first supported date to the limit of an `i64` of microseconds.
-pub const TIMESTAMPS: RangeInclusive<i64> = -2_440_588 * MICROS_PER_DAY..=i64::MAX;
+/// The finite timestamps: from the start of the first supported date to the limit of an `i64` of microseconds.
+pub const TIMESTAMPS: RangeInclusive<i64> = -2_440_588 * MICROS_PER_DAY..=TIMESTAMP_INFINITY - 1;
 
 /// Converts a civil date to days since 1970-01-01. Years before 1 are numbered 0, -1 and so on.
 pub fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
@@ -188,9 +194,6 @@ fn parse_general(body: &[u8], order: DateOrder) -> Result<DateTimeFields, ParseF
     let word = String::from_utf8_lossy(body).to_ascii_lowercase();
     match word.as_str() {
         "epoch" => return Ok(DateTimeFields { days: Some(0), micros: Some(0), offset: Some(Offset::Seconds(0)) }),
-        "infinity" | "-infinity" | "+infinity" => {
-            return Err(ParseFailure::Unsupported("infinite dates are not supported"));
-        }
         "now" | "today" | "tomorrow" | "yesterday" => {
             return Err(ParseFailure::Unsupported("use now() or current_date instead"));
         }
@@ -407,8 +410,11 @@ fn zone(scanner: &mut Scanner<'_>, parsed: &mut DateTimeFields) -> Result<(), Pa
 /// Parses a `date` into days since 1970-01-01, using the session's field order. A trailing time of day is ignored.
 ///
 /// # Errors
-/// 22007 or 22008. 0A000 for infinities and for words such as `today` that depend on the clock.
+/// 22007 or 22008. 0A000 for words such as `today` that depend on the clock.
 pub fn parse_date(text: &str, zone: &Zone) -> Result<i32> {
+    if let Some(infinite) = infinity::parse(text, INFINITE_DATES) {
+        return Ok(infinite);
+    }
     let days = parse_fields(text, zone.dates().order).and_then(|m| m.days.ok_or(ParseFailure::Syntax));
     // `checked_days` guarantees that the value fits.
     days.map(|d| d as i32).map_err(|f| f.error("date", text))
@@ -432,6 +438,9 @@ pub fn parse_time(text: &str) -> Result<i64> {
 /// # Errors
 /// As [`parse_date`].
 pub fn parse_timestamp(text: &str, zone: &Zone) -> Result<i64> {
+    if let Some(infinite) = infinity::parse(text, INFINITE_TIMESTAMPS) {
+        return Ok(infinite);
+    }
     parse_fields(text, zone.dates().order)
         .and_then(|parsed| micros(&parsed).filter(|m| TIMESTAMPS.contains(m)).ok_or_else(|| timestamp_failure(&parsed)))
         .map_err(|f| f.error("timestamp", text))
@@ -443,6 +452,9 @@ pub fn parse_timestamp(text: &str, zone: &Zone) -> Result<i64> {
 /// # Errors
 /// As [`parse_date`], and 22023 for an unknown time zone name.
 pub fn parse_timestamptz(text: &str, zone: &Zone) -> Result<i64> {
+    if let Some(infinite) = infinity::parse(text, INFINITE_TIMESTAMPS) {
+        return Ok(infinite);
+    }
     let read = |parsed: DateTimeFields| {
         let local = micros(&parsed).ok_or_else(|| timestamp_failure(&parsed))?;
         let instant = match &parsed.offset {
@@ -479,6 +491,9 @@ fn timestamp_failure(parsed: &DateTimeFields) -> ParseFailure {
 
 /// Writes a date in the session's style. The ISO style is `YYYY-MM-DD`, followed by ` BC` if needed.
 pub fn write_date(days: i32, zone: &Zone, out: &mut Vec<u8>) {
+    if INFINITE_DATES.contains(&days) {
+        return infinity::write(days < 0, out);
+    }
     if zone.dates().form != DateForm::Iso {
         return styles::write(zone.dates(), i64::from(days), None, "", out);
     }
@@ -543,6 +558,9 @@ pub fn write_time(micros: i64, out: &mut Vec<u8>) {
 /// Writes a timestamp in the session's style. The ISO style is `YYYY-MM-DD HH:MM:SS[.ffffff]`, followed by ` BC` if
 /// needed.
 pub fn write_timestamp(micros: i64, zone: &Zone, out: &mut Vec<u8>) {
+    if INFINITE_TIMESTAMPS.contains(&micros) {
+        return infinity::write(micros < 0, out);
+    }
     if zone.dates().form != DateForm::Iso {
         let (days, micros) = (micros.div_euclid(MICROS_PER_DAY), micros.rem_euclid(MICROS_PER_DAY));
         return styles::write(zone.dates(), days, Some(micros), "", out);
@@ -552,6 +570,9 @@ pub fn write_timestamp(micros: i64, zone: &Zone, out: &mut Vec<u8>) {
 
 /// Writes the local time in `zone` and its UTC offset. The ISO style is `YYYY-MM-DD HH:MM:SS[.ffffff]+HH`.
 pub fn write_timestamptz(micros: i64, zone: &Zone, out: &mut Vec<u8>) {
+    if INFINITE_TIMESTAMPS.contains(&micros) {
+        return infinity::write(micros < 0, out);
+    }
     if zone.dates().form != DateForm::Iso {
         return styles::write_zoned(micros, zone, out);
     }

@@ -92,6 +92,8 @@ impl Inet {
     }
 
     /// Returns a sort key whose byte order is the `inet` order: by family, network, prefix length and host.
+    ///
+    /// Indexes on exact arrays store this key, so its format must not change.
     pub fn key(self) -> String {
         let digits = |address: IpAddr| match address {
             IpAddr::V4(v4) => format!("4{:08x}", u32::from(v4)),

@@ -24,6 +24,11 @@ pub struct Interval {
 }
 
 impl Interval {
+    /// Returns the length in microseconds by which intervals are compared. A month counts as 30 days.
+    pub fn length(self) -> i128 {
+        (i128::from(self.months) * 30 + i128::from(self.days)) * i128::from(DAY) + i128::from(self.micros)
+    }
+
     /// Returns the time part in nanoseconds, the unit that Arrow uses.
     ///
     /// # Errors
@@ -102,7 +107,8 @@ impl IntervalAccumulator {
         match unit {
             Unit::Months(n) => {
                 self.months = self.months.checked_add(whole.checked_mul(n)?)?;
-                let months = part * n as f64;
+                // A fraction of a year is rounded to whole months.
+                let months = if n == 1 { part } else { (part * n as f64).round_ties_even() };
                 self.months = self.months.checked_add(months.trunc() as i64)?;
                 self.spill_days(months.fract() * 30.0)
             }
@@ -200,8 +206,8 @@ fn parse_clock_time(text: &str) -> Option<i64> {
     if fields.next().is_some() || minutes > 59 {
         return None;
     }
-    let total = hours.checked_mul(3600 * SECOND)?.checked_add(minutes * 60 * SECOND)?.checked_add(micros)?;
-    Some(if negative { -total } else { total })
+    let total = i128::from(hours) * i128::from(3600 * SECOND) + i128::from(minutes * 60 * SECOND + micros);
+    i64::try_from(if negative { -total } else { total }).ok()
 }
 
 /// Parses the ISO 8601 format `P1Y2M3DT4H5M6S`, after the leading `P`.
@@ -252,6 +258,7 @@ fn parse_verbose(body: &str) -> Option<Interval> {
         let (number, attached) = word.split_at(end);
         let (whole, part) = parse_decimal(number)?;
         let name = match attached {
+            "" if words.peek().is_some_and(|next| next.contains(':')) => "day",
             "" => words.next_if(|w| unit(w).is_some()).unwrap_or("second"),
             name => name,
         };
@@ -303,6 +310,8 @@ mod tests {
             ("90 min", "01:30:00"),
             ("1.5 months", "1 mon 15 days"),
             ("1.5 days", "1 day 12:00:00"),
+            ("1.55 years", "1 year 7 mons"),
+            ("3 04:05:06", "3 days 04:05:06"),
             ("2 weeks", "14 days"),
             ("@ 1 hour 2 minutes ago", "-01:02:00"),
             ("P1Y2M3DT4H5M6S", "1 year 2 mons 3 days 04:05:06"),
@@ -323,7 +332,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn intervals_round_trip(months: i32, days: i32, micros in -i64::MAX..=i64::MAX) {
+        fn intervals_round_trip(months: i32, days: i32, micros: i64) {
             let interval = Interval { months, days, micros };
             prop_assert_eq!(parse_interval(&text(interval)).ok(), Some(interval), "{}", text(interval));
         }

@@ -3,6 +3,7 @@
 //! Invariants: numbers keep all their digits but compare numerically, so `1.0` and `1` are equal yet print differently.
 //! The bytes from [`Json::key`] sort in the same order as the values and are equal for equal values.
 
+use super::decimal;
 use super::json::{self, Node};
 use crate::Result;
 use std::collections::BTreeMap;
@@ -83,7 +84,17 @@ impl Json {
         })
     }
 
-    /// Returns a sort key whose byte order matches the order of the values.
+    /// Removes the trailing zeros of all fractions, so that equal values print alike.
+    pub(crate) fn trim_scales(&mut self) {
+        match self {
+            Json::Number(digits) => *digits = decimal::trim_scale(digits).to_owned(),
+            Json::Array(items) => items.iter_mut().for_each(Json::trim_scales),
+            Json::Object(members) => members.values_mut().for_each(Json::trim_scales),
+            Json::Null | Json::Bool(_) | Json::Text(_) => {}
+        }
+    }
+
+    /// Returns a sort key whose byte order matches the order of the values. It is part of the on-disk format.
     pub fn key(&self) -> Vec<u8> {
         let mut out = vec![];
         match self {
@@ -115,7 +126,7 @@ impl Json {
             }
             Json::Number(digits) => {
                 out.push(NUMBER);
-                write_number(digits, out);
+                decimal::append_key(digits, out);
             }
             Json::Bool(flag) => out.extend([BOOL, u8::from(*flag)]),
             Json::Array(items) => {
@@ -151,24 +162,6 @@ fn write_length(length: usize, out: &mut Vec<u8>) {
 fn write_text(text: &str, out: &mut Vec<u8>) {
     out.extend(text.as_bytes());
     out.push(0);
-}
-
-/// Writes the sign, the decimal exponent and the digits. The bytes after the sign are inverted for negative numbers.
-fn write_number(digits: &str, out: &mut Vec<u8>) {
-    let (negative, digits) = digits.strip_prefix('-').map_or((false, digits), |rest| (true, rest));
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let all: Vec<u8> = whole.bytes().chain(fraction.bytes()).map(|digit| digit - b'0').collect();
-    let Some(first) = all.iter().position(|digit| *digit != 0) else { return out.push(1) };
-    let last = all.iter().rposition(|digit| *digit != 0).unwrap_or(first);
-    out.push(if negative { 0 } else { 2 });
-    let start = out.len();
-    let exponent = whole.len() as i64 - first as i64;
-    out.extend((exponent as u64 ^ 1 << 63).to_be_bytes());
-    out.extend(all[first..=last].iter().map(|digit| digit + 1));
-    out.push(0);
-    if negative {
-        out[start..].iter_mut().for_each(|byte| *byte = !*byte);
-    }
 }
 
 impl fmt::Display for Json {

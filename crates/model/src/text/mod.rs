@@ -9,6 +9,7 @@
 
 mod array;
 mod datetime;
+pub(crate) mod decimal;
 mod inet;
 mod interval;
 mod json;
@@ -16,11 +17,12 @@ mod jsonb;
 mod number;
 mod numeric;
 
-pub use array::{parse_array, write_quoted_element};
+pub use array::{ArrayValue, parse_array, write_quoted_element};
 pub use datetime::{
-    DATES, DateForm, DateOrder, DateStyle, TIMESTAMPS, civil_from_days, days_from_civil, depends_on_date_order,
-    depends_on_time_zone, parse_date, parse_time, parse_timestamp, parse_timestamptz, write_date, write_time,
-    write_timestamp, write_timestamptz,
+    DATE_INFINITY, DATE_NEG_INFINITY, DATES, DateForm, DateOrder, DateStyle, TIMESTAMP_INFINITY,
+    TIMESTAMP_NEG_INFINITY, TIMESTAMPS, civil_from_days, date_from_postgres, date_to_postgres, days_from_civil,
+    depends_on_date_order, depends_on_time_zone, parse_date, parse_time, parse_timestamp, parse_timestamptz,
+    timestamp_from_postgres, timestamp_to_postgres, write_date, write_time, write_timestamp, write_timestamptz,
 };
 pub use inet::Inet;
 pub use interval::{Interval, parse_interval, write_interval};
@@ -94,6 +96,7 @@ pub fn parse_in(ty: &SqlType, text: &str, zone: &Zone) -> Result<Value> {
         SqlType::Jsonb => Value::Text(normalise_jsonb(text)?),
         SqlType::Inet => Value::Text(Inet::parse(text)?.to_string()),
         SqlType::Array(item) => Value::Array(parse_array(item, text, zone)?),
+        SqlType::Exact(exact) => Value::exact(exact, exact.canonicalize(text, zone)?),
     })
 }
 
@@ -150,6 +153,7 @@ fn write_in(ty: &SqlType, value: &Value, zone: &Zone, out: &mut Vec<u8>) {
         Value::Time(v) => write_time(*v, out),
         Value::Timestamp(v) => write_timestamp(*v, zone, out),
         Value::TimestampTz(v) => write_timestamptz(*v, zone, out),
+        Value::Exact(exact) => exact.write(zone, out),
         Value::Array(items) => {
             let item_type = match ty {
                 SqlType::Array(item) => item,

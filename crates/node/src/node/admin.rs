@@ -25,6 +25,19 @@ impl Maintenance for Admin {
         replicas::move_fragment(&self.replicas, request).await
     }
 
+    async fn supports_catalog_format(&self, format: u32) -> bool {
+        for peer in self.node.sites.nodes().into_iter().filter(|peer| !peer.is_local) {
+            let Some(term) = &self.node.role.term else { return false };
+            // Do not wait for a node that is known to be down.
+            let is_member = term.other_members().iter().any(|member| member.node == peer.node);
+            let request = NodeRequest::CatalogFormat;
+            if !is_member || !term.call::<u32>(peer.node, &request).await.is_ok_and(|newest| newest >= format) {
+                return false;
+            }
+        }
+        true
+    }
+
     async fn cancel_move(&self, table: &str, fragment: &str) -> Result<()> {
         replicas::cancel_move(&self.node, table, fragment).await
     }

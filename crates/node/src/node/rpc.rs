@@ -50,6 +50,7 @@ impl RpcHandler for Node {
                 wire::encode(epoch, &failure)
             }
             NodeRequest::Repair(repair) => wire::encode(epoch, &self.admin.repair(repair).await?),
+            NodeRequest::CatalogFormat => wire::encode(epoch, &CATALOG_FORMAT),
             NodeRequest::Moves => wire::encode(epoch, &self.views.local_moves()),
             NodeRequest::Rebalance { leaving: drained_node, remove, wait } => {
                 wire::encode(epoch, &self.admin.rebalance(RebalanceRequest { drained_node, remove, wait }).await?)

@@ -12,7 +12,7 @@
 //! Invariant: a chunk ends at a key up to which both runs are complete, so a key that is absent from a run is absent
 //! from its replica.
 
-use crate::rows::{Key, RowRun, compare_keys, same_values};
+use crate::rows::{Key, RowRun, compare_keys, identical_rows};
 use atoll_model::{Error, Result, Row, Table};
 use std::cmp::Ordering;
 
@@ -49,7 +49,7 @@ pub(crate) fn compare(table: &Table, source: &RowRun, target: &RowRun) -> Result
         let right_row = if side == Ordering::Less { None } else { right.next() };
         rows += u64::from(left_row.is_some());
         match (left_row, right_row) {
-            (Some((_, a)), Some((_, b))) if same_values(a, b) => {}
+            (Some((_, a)), Some((_, b))) if identical_rows(a, b) => {}
             (Some((key, _)), _) | (None, Some((key, _))) => differing.push(key.clone()),
             (None, None) => {}
         }

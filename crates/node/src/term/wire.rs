@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The newest version of this format.
-const VERSION: u8 = 7;
+const VERSION: u8 = 8;
 const FIRST_VERSION: u8 = 1;
 
 /// The object of a cluster-wide lock.
@@ -145,6 +145,8 @@ pub(crate) enum NodeRequest {
     ResetLoads,
     /// Runs a repair. Response: `Vec<String>`, which describes the results.
     Repair(Repair),
+    /// Requests the newest catalog format that the node can read. Response: `u32`.
+    CatalogFormat,
 }
 
 impl NodeRequest {
@@ -157,6 +159,7 @@ impl NodeRequest {
             NodeRequest::Groups | NodeRequest::Elect(..) => 5,
             NodeRequest::Loads(_) | NodeRequest::ResetLoads => 6,
             NodeRequest::Repair(_) => 7,
+            NodeRequest::CatalogFormat => 8,
             _ => FIRST_VERSION,
         }
     }

@@ -8,13 +8,15 @@
 use super::branches::Branches;
 use super::catalog::CatalogView;
 use super::constraints::missing_parent_error;
+use crate::references;
 use crate::route;
 use crate::rows::Describe;
 use atoll_model::{
-    Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table, Value, hash_values,
+    ColumnId, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, RowPlacement, Table, Value, hash_values,
 };
 use atoll_ports::site::LockMode;
 use parking_lot::Mutex;
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -74,13 +76,13 @@ impl Placement<'_> {
             RowPlacement::Nowhere => Err(no_fragment_error(table, row)),
             RowPlacement::WithParent => {
                 let (parent, value) = self.parent_of(table, row)?;
-                if let Some(fragment_index) = self.parent_cache.lock().get(parent.id, None, &[value]) {
+                if let Some(fragment_index) = self.parent_cache.lock().get(parent.id, None, &[&*value]) {
                     return Ok(fragment_index);
                 }
                 for fragment_index in 0..parent.fragments.len() {
                     let replica = route::first_replica(&parent, fragment_index)?;
                     let branch = self.branches.branch_at(replica.site).await?;
-                    if branch.get(&replica, std::slice::from_ref(value)).await?.is_some() {
+                    if branch.get(&replica, std::slice::from_ref(&*value)).await?.is_some() {
                         return Ok(fragment_index);
                     }
                 }
@@ -97,16 +99,16 @@ impl Placement<'_> {
             RowPlacement::WithParent => {
                 let (parent, value) = self.parent_of(table, row)?;
                 let fragments = 0..parent.fragments.len();
-                self.locked_parent(&parent, None, &[value], fragments)
+                self.locked_parent(&parent, None, &[&*value], fragments)
                     .await?
                     .ok_or_else(|| no_parent_error(table, row, &parent))
             }
         }
     }
 
-    /// Returns the parent of a derived table, and the value by which `row` references it.
-    pub(super) fn parent_of<'a>(&self, table: &Table, row: &'a [Value]) -> Result<(Arc<Table>, &'a Value)> {
-        let Fragmentation::Derived { parent, column, .. } = &table.fragmentation else {
+    /// Returns the parent of a derived table, and the key of the parent row that `row` references.
+    pub(super) fn parent_of<'a>(&self, table: &Table, row: &'a [Value]) -> Result<(Arc<Table>, Cow<'a, Value>)> {
+        let Fragmentation::Derived { parent, column, parent_column, .. } = &table.fragmentation else {
             return Err(Error::internal("only a derived table has a parent"));
         };
         let parent = self
@@ -120,7 +122,9 @@ impl Placement<'_> {
         if value.is_null() {
             return Err(no_fragment_error(table, row));
         }
-        Ok((parent, value))
+        let key = parent.position(*parent_column).and_then(|p| references::convert(value, &parent.columns[p].ty));
+        let key = key.ok_or_else(|| no_parent_error(table, row, &parent))?;
+        Ok((parent, key))
     }
 
     /// Finds the parent row with the given unique values in `fragments`, takes a key share lock on it, and returns its
@@ -135,7 +139,10 @@ impl Placement<'_> {
         if let Some(fragment_index) = self.parent_cache.lock().get(parent.id, index, values) {
             return Ok(Some(fragment_index));
         }
-        let owned: Vec<Value> = values.iter().map(|v| (*v).clone()).collect();
+        let Some(owned) = references::convert_all(values.iter().copied(), parent, unique_columns(parent, index)?)
+        else {
+            return Ok(None);
+        };
         let mut parent_fragment = None;
         for fragment_index in fragments {
             let replica = route::first_replica(parent, fragment_index)?;
@@ -163,19 +170,14 @@ impl Placement<'_> {
         index: Option<IndexId>,
         values: &[Value],
     ) -> Result<Vec<usize>> {
-        let columns = match index {
-            None => &table.key,
-            Some(id) => match table.index(id) {
-                Some(index) => &index.columns,
-                None => return Err(Error::internal(format!("table \"{}\" has no such index", table.name))),
-            },
-        };
+        let columns = unique_columns(table, index)?;
         if table.fragments.len() > 1 && table.is_fragment_local(columns) {
             // Only the columns of the unique index have values, but they are enough to determine the fragment.
             let mut row = vec![Value::Null; table.columns.len()];
+            let Some(values) = references::convert_all(values, table, columns) else { return Ok(vec![]) };
             for (column, value) in columns.iter().zip(values) {
                 if let Some(position) = table.position(*column) {
-                    row[position] = value.clone();
+                    row[position] = value;
                 }
             }
             let in_snapshot = match self.place_in_snapshot(table, &row).await {
@@ -190,6 +192,15 @@ impl Placement<'_> {
             return Ok(in_snapshot.into_iter().chain(others).collect());
         }
         Ok((0..table.fragments.len()).collect())
+    }
+}
+
+/// Returns the columns of a unique index, or of the primary key.
+fn unique_columns(table: &Table, index: Option<IndexId>) -> Result<&[ColumnId]> {
+    match index.map(|id| table.index(id)) {
+        None => Ok(&table.key),
+        Some(Some(index)) => Ok(&index.columns),
+        Some(None) => Err(Error::internal(format!("table \"{}\" has no such index", table.name))),
     }
 }
 

@@ -106,7 +106,13 @@ impl TargetFiller<'_> {
         let (parent, value) = self.placement.parent_of(table, row)?;
         for (target_index, target) in parent.target_fragments().iter().enumerate() {
             let Some(replica) = replicas_of(&parent, target).next() else { continue };
-            if self.branches.branch_at(replica.site).await?.get(&replica, std::slice::from_ref(value)).await?.is_some()
+            if self
+                .branches
+                .branch_at(replica.site)
+                .await?
+                .get(&replica, std::slice::from_ref(&*value))
+                .await?
+                .is_some()
             {
                 return Ok(target_index);
             }

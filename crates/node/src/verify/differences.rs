@@ -75,10 +75,9 @@ pub(super) async fn differences<'c>(
 ) -> Result<Differences, ReadFailure<'c>> {
     let table = &reference.replica.table;
     let (mut result, key) = (Differences::default(), table.key_positions());
-    if key
-        .iter()
-        .any(|position| matches!(table.columns[*position].ty, SqlType::Json | SqlType::Jsonb | SqlType::Array(_)))
-    {
+    if key.iter().any(|position| {
+        matches!(table.columns[*position].ty.base(), SqlType::Json | SqlType::Jsonb | SqlType::Array(_))
+    }) {
         result.is_unordered = true;
         return Ok(result);
     }

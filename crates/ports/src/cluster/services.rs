@@ -93,6 +93,10 @@ pub trait Maintenance: Send + Sync {
     /// move.
     async fn move_fragment(&self, request: MoveRequest) -> Result<()>;
 
+    /// Returns true if every node is known to read a catalog of this [format](atoll_model::CATALOG_FORMAT). A node that
+    /// does not respond may run an older release.
+    async fn supports_catalog_format(&self, format: u32) -> bool;
+
     /// Cancels a move and drops the new replica.
     ///
     /// # Errors

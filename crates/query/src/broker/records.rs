@@ -3,9 +3,14 @@
 //! Invariant: an event round-trips through its record unchanged, and a record always decodes to the same event.
 
 use crate::uuids;
-use atoll_model::text::{self, Json, JsonParts, json_parts};
-use atoll_model::{BrokerTopic, Column, EVENT_AT, EVENT_ID, Error, ErrorKind, Result, Row, SqlType, Table, Value};
+use atoll_model::text::{self, ArrayValue, Json, JsonParts, json_parts};
+use atoll_model::{
+    BrokerTopic, Column, EVENT_AT, EVENT_ID, Error, ErrorKind, ExactType, Result, Row, SqlType, Table, Value, Zone,
+};
 use atoll_ports::broker::{NewRecord, Record};
+
+/// Maximum number of dimensions of an array.
+const MAX_DIMENSIONS: usize = 6;
 
 /// Returns the columns of a topic that are not hidden.
 pub fn visible_columns(topic: &Table) -> impl Iterator<Item = &Column> + Clone {
@@ -18,10 +23,39 @@ pub(super) fn encode_event(topic: &Table, broker_topic: &BrokerTopic, row: &[Val
     for (column, value) in topic.columns.iter().zip(row).filter(|(column, value)| !column.hidden && !value.is_null()) {
         fields.push(format!("{}:{}", serde_json::Value::from(&*column.name), json_text(&column.ty, value)));
         if broker_topic.key.contains(&column.name) {
-            key.push(text::to_text(&column.ty, value));
+            key.push(key_text(&column.ty, value));
         }
     }
     NewRecord { key: (!key.is_empty()).then(|| key.join(",")), value: format!("{{{}}}", fields.join(",")) }
+}
+
+/// Formats a part of a record's key. Equal numbers have the same text, so that their events go to the same partition.
+fn key_text(ty: &SqlType, value: &Value) -> String {
+    let text = text::to_text(ty, value);
+    if *ty == SqlType::Exact(ExactType::Numeric(None)) && text.contains('.') {
+        return text.trim_end_matches('0').trim_end_matches('.').to_owned();
+    }
+    text
+}
+
+fn is_json(ty: &SqlType) -> bool {
+    matches!(ty, SqlType::Json | SqlType::Jsonb | SqlType::Exact(ExactType::Jsonb))
+}
+
+/// True if nested JSON arrays preserve an array's dimensions. Other arrays are sent as a string in their text format.
+fn has_json_form(element: &SqlType, array: &ArrayValue) -> bool {
+    array.dimensions.iter().all(|(lower, _)| *lower == 1) && (array.dimensions.len() <= 1 || !is_json(element))
+}
+
+fn json_array(element: &SqlType, dimensions: &[(i32, i32)], values: &[Value]) -> String {
+    let items: Vec<String> = match dimensions {
+        [(_, length), _, ..] => {
+            let parts = values.chunks(values.len() / *length as usize);
+            parts.map(|part| json_array(element, &dimensions[1..], part)).collect()
+        }
+        _ => values.iter().map(|value| json_text(element, value)).collect(),
+    };
+    format!("[{}]", items.join(","))
 }
 
 /// Formats a value like `to_json` in UTC. Arrays have no spaces, and JSON is copied unchanged.
@@ -30,14 +64,23 @@ fn json_text(ty: &SqlType, value: &Value) -> String {
     let json = match (ty, value) {
         (_, Value::Null) => Json::Null,
         (_, Value::Bool(value)) => Json::Bool(*value),
-        (SqlType::Json | SqlType::Jsonb, Value::Text(json)) => return json.clone(),
-        (SqlType::Array(element), Value::Array(values)) => {
-            let elements: Vec<String> = values.iter().map(|value| json_text(element, value)).collect();
-            return format!("[{}]", elements.join(","));
-        }
+        _ if is_json(ty) => return plain(),
+        (SqlType::Array(element), Value::Array(values)) => return json_array(element, &[], values),
+        (SqlType::Exact(ExactType::Array(element)), _) => match ArrayValue::parse(element, &plain(), &Zone::UTC) {
+            Ok(array) if has_json_form(element, &array) => {
+                return json_array(element, &array.dimensions, &array.elements);
+            }
+            _ => Json::Text(plain()),
+        },
         // NaN and infinity are not JSON numbers, so they become strings.
         (
-            SqlType::Int2 | SqlType::Int4 | SqlType::Int8 | SqlType::Numeric(_) | SqlType::Float4 | SqlType::Float8,
+            SqlType::Int2
+            | SqlType::Int4
+            | SqlType::Int8
+            | SqlType::Numeric(_)
+            | SqlType::Float4
+            | SqlType::Float8
+            | SqlType::Exact(ExactType::Numeric(_)),
             _,
         ) => Json::parse(&plain()).unwrap_or_else(|_| Json::Text(plain())),
         (SqlType::Timestamp(_) | SqlType::TimestampTz(_), _) => {
@@ -117,7 +160,10 @@ fn check_representable(ty: &SqlType, value: Value) -> Result<Value> {
 
 fn parse_json_value(ty: &SqlType, json: &str) -> Result<Value> {
     match (ty, json.as_bytes().first()) {
-        (SqlType::Json | SqlType::Jsonb, _) => text::parse(ty, json),
+        _ if is_json(ty) => text::parse(ty, json),
+        (SqlType::Exact(exact @ ExactType::Array(element)), Some(b'[')) => {
+            Ok(Value::exact(exact, parse_json_array(element, json)?.to_text(element, &Zone::UTC)))
+        }
         (SqlType::Array(item), Some(b'[')) => match json_parts(json)? {
             JsonParts::Items(items) => {
                 items.iter().map(|json| parse_json_value(item, json)).collect::<Result<_>>().map(Value::Array)
@@ -130,5 +176,56 @@ fn parse_json_value(ty: &SqlType, json: &str) -> Result<Value> {
             _ => Ok(Value::Null),
         },
         _ => text::parse(ty, json),
+    }
+}
+
+/// Parses a JSON array. Each level of nested arrays of one length is a dimension, unless the elements are JSON.
+fn parse_json_array(element: &SqlType, json: &str) -> Result<ArrayValue> {
+    let max_dimensions = if is_json(element) { 1 } else { MAX_DIMENSIONS };
+    let (mut dimensions, mut parts) = (vec![], vec![json]);
+    while dimensions.len() < max_dimensions
+        && let Some(lists) = parts.iter().copied().map(json_items).collect::<Option<Vec<_>>>()
+        && let Some(length) = lists.first().map(Vec::len)
+        && lists.iter().all(|list| list.len() == length)
+    {
+        dimensions.push((1, i32::try_from(length).unwrap_or(i32::MAX)));
+        parts = lists.concat();
+    }
+    ArrayValue::new(dimensions, parts.into_iter().map(|json| parse_json_value(element, json)).collect::<Result<_>>()?)
+}
+
+fn json_items(json: &str) -> Option<Vec<&str>> {
+    match json_parts(json).ok()? {
+        JsonParts::Items(items) => Some(items),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exact_values_round_trip_through_json() -> Result<()> {
+        let (numeric, jsonb) = (SqlType::Exact(ExactType::Numeric(None)), SqlType::Exact(ExactType::Jsonb));
+        let array_of = |element: &SqlType| SqlType::Exact(ExactType::Array(Box::new(element.clone())));
+        for (ty, input, json) in [
+            (numeric.clone(), "1.500000000000", "1.500000000000"),
+            (numeric.clone(), "NaN", r#""NaN""#),
+            (jsonb.clone(), "[1.0]", "[1.0]"),
+            (array_of(&numeric), "{}", "[]"),
+            (array_of(&numeric), "{{1.0,NULL},{3,4}}", "[[1.0,null],[3,4]]"),
+            (array_of(&numeric), "[0:1]={1,2}", r#""[0:1]={1,2}""#),
+            (array_of(&jsonb), "{[1],[2]}", "[[1],[2]]"),
+            (array_of(&jsonb), "{{1},{2}}", r#""{{1},{2}}""#),
+            (SqlType::TimestampTz(None), "-infinity", r#""-infinity""#),
+        ] {
+            let value = text::parse(&ty, input)?;
+            assert_eq!(json_text(&ty, &value), json);
+            assert_eq!(parse_json_value(&ty, json)?, value);
+        }
+        assert!(parse_json_value(&array_of(&numeric), "[[1],[2,3]]").is_err());
+        assert_eq!(key_text(&numeric, &text::parse(&numeric, "100.00")?), "100");
+        Ok(())
     }
 }

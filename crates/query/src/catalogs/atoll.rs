@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 pub(super) fn tables() -> Vec<Declaration> {
     let mut tables = vec![
-        table("sites", "site_id:oid name:text engine:text node:int8 fragments:int8", |s| {
+        table("sites", "site_id:int8 name:text engine:text node:int8 fragments:int8", |s| {
             s.catalog
                 .sites
                 .values()
@@ -29,7 +29,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         }),
         table(
             "tables",
-            "table_id:oid name:text fragmentation:text fragments:int8 replication:text rows:int8 bytes:int8",
+            "table_id:int8 name:text fragmentation:text fragments:int8 replication:text rows:int8 bytes:int8",
             |s| {
                 s.catalog
                     .tables
@@ -57,7 +57,7 @@ pub(super) fn tables() -> Vec<Declaration> {
             },
         ),
         super::fragments::definition(),
-        table("replicas", "fragment_id:oid table_name:text fragment:text site:text state:text", |s| {
+        table("replicas", "fragment_id:int8 table_name:text fragment:text site:text state:text", |s| {
             let mut rows = vec![];
             for x in s.catalog.tables.values() {
                 for f in &x.fragments {
@@ -79,7 +79,7 @@ pub(super) fn tables() -> Vec<Declaration> {
             let state = |id| if s.cluster.sites().is_down(id) { "down" } else { "up" };
             s.catalog.sites.values().map(|site| vec![t(&site.name), t(state(site.id))]).collect()
         }),
-        table("replica_uses", "fragment_id:oid site:text reads:int8 writes:int8", |s| {
+        table("replica_uses", "fragment_id:int8 site:text reads:int8 writes:int8", |s| {
             let fragments = s.catalog.tables.values().flat_map(|x| &x.fragments);
             let row = |(fragment, site)| {
                 let [reads, writes] = s.session.replica_usage(fragment, site);
@@ -100,7 +100,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         }),
         table(
             "endpoints",
-            "endpoint_id:oid method:text path:text returns:text status:int8 owner:text definition:text \
+            "endpoint_id:int8 method:text path:text returns:text status:int8 owner:text definition:text \
              parameters:text[] calls:int8 failed:int8 p95_ms:float8 disabled_reason:text",
             |s| {
                 let row = |endpoint: &Endpoint| {

@@ -13,7 +13,7 @@ use atoll_sql::types::{Datum, Settings};
 use futures::FutureExt as _;
 use std::collections::BTreeMap;
 
-const COLUMNS: &str = "fragment_id:oid table_name:text name:text bounds:text sites:text[] rows:int8 bytes:int8 \
+const COLUMNS: &str = "fragment_id:int8 table_name:text name:text bounds:text sites:text[] rows:int8 bytes:int8 \
     operations:int8 operations_per_second:float8 hot_keys:jsonb";
 
 /// The index of `operations`. The columns from there on need the loads, which are fetched from all nodes.

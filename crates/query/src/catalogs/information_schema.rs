@@ -306,8 +306,11 @@ fn column(s: &Context<'_>, relation: &str, ordinal: i32, attribute: &Attribute<'
         Some(SqlType::Int8) => (Some(64), Some(2), Some(0)),
         Some(SqlType::Float4) => (Some(24), Some(2), None),
         Some(SqlType::Float8) => (Some(53), Some(2), None),
-        Some(SqlType::Numeric(Some((p, q)))) => (Some(i32::from(*p)), Some(10), Some(i32::from(*q))),
-        Some(SqlType::Numeric(None)) => (None, Some(10), None),
+        // The modifier holds the precision and a signed scale of eleven bits, plus 4.
+        Some(SqlType::Numeric(_)) => match attribute.ty.modifier - 4 {
+            packed @ 0.. => (Some(packed >> 16), Some(10), Some(((packed & 0x7ff) ^ 0x400) - 0x400)),
+            _ => (None, Some(10), None),
+        },
         _ => (None, None, None),
     };
     let length = match ty {

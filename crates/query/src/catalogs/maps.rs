@@ -6,7 +6,8 @@
 
 use super::bounds;
 use super::table::{Context, Declaration, t, table as define};
-use atoll_model::{FragmentBounds, Fragmentation, RepartitionState, Row, Securable, Table};
+use crate::datums;
+use atoll_model::{FragmentBounds, Fragmentation, RangeBound, RepartitionState, Row, Securable, SqlType, Table, Value};
 
 pub(super) fn table() -> Declaration {
     define("maps", "table_name:text map:text", |s| {
@@ -27,5 +28,44 @@ fn row(source: &Context<'_>, table: &Table) -> Option<Row> {
             fragment.replicas.clear();
         }
     }
-    Some(vec![t(&table.name), t(serde_json::to_string(&stripped).ok()?)])
+    let map = with_base_types(&stripped).unwrap_or(stripped);
+    Some(vec![t(&table.name), t(serde_json::to_string(&map).ok()?)])
+}
+
+/// Replaces exact types by their base types, because older drivers cannot read a map that has them. Returns `None` if
+/// the map would then locate rows differently.
+fn with_base_types(table: &Table) -> Option<Table> {
+    let key_types: Vec<&SqlType> = table.fragmentation_positions().iter().map(|at| &table.columns[*at].ty).collect();
+    if key_types.iter().any(|ty| ty.is_exact() && *datums::element_type(&ty.base()) == SqlType::Interval) {
+        return None;
+    }
+    let convert = |index: usize, value: &mut Value| -> Option<()> {
+        let ty = key_types.get(index)?;
+        *value = value.convert_exact(ty, &ty.base())?;
+        Some(())
+    };
+    let mut converted = table.clone();
+    for column in converted.columns.iter_mut().filter(|column| column.ty.is_exact()) {
+        (column.ty, column.missing) = (column.ty.base(), Value::Null);
+    }
+    for fragment in &mut converted.fragments {
+        match &mut fragment.bounds {
+            FragmentBounds::List(values) => values.iter_mut().try_for_each(|value| convert(0, value))?,
+            FragmentBounds::Bucket { key, .. } => {
+                key.iter_mut().enumerate().try_for_each(|(index, value)| convert(index, value))?
+            }
+            FragmentBounds::Range { from, to } => {
+                for (index, bound) in from.iter_mut().enumerate().chain(to.iter_mut().enumerate()) {
+                    if let RangeBound::Value(value) = bound {
+                        convert(index, value)?;
+                    }
+                }
+            }
+            FragmentBounds::All
+            | FragmentBounds::Hash { .. }
+            | FragmentBounds::Derived(_)
+            | FragmentBounds::Default => {}
+        }
+    }
+    Some(converted)
 }

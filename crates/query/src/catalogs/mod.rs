@@ -122,6 +122,16 @@ pub(crate) fn name_of(oid: u32) -> Option<(&'static str, &'static str)> {
     }
 }
 
+/// Returns true if a result column is an object's ID from a view of the schema `atoll`. Such a column is a `bigint` in
+/// expressions, but is reported to clients as an `oid`.
+pub(crate) fn is_object_id(column: &algebra::OutputColumn) -> bool {
+    const NAMES: [&str; 7] =
+        ["consumer_id", "endpoint_id", "fragment_id", "site_id", "table_id", "topic_id", "view_id"];
+    column.origin.as_ref().is_some_and(|(table, index)| {
+        table.schema == ATOLL && by_oid(table.oid).is_some() && NAMES.contains(&table.columns[*index].name.as_str())
+    })
+}
+
 /// Returns the views of the schema `atoll`.
 fn atoll_views() -> impl Iterator<Item = &'static algebra::Table> {
     TABLES.values().map(|table| &**table.definition()).filter(|table| table.schema == ATOLL)

@@ -18,7 +18,7 @@ pub(super) fn tables() -> Vec<Declaration> {
     vec![
         table(
             "topics",
-            "topic_id:oid name:text owner:text events:int8 bytes:int8 retention_seconds:int8 broker:text \
+            "topic_id:int8 name:text owner:text events:int8 bytes:int8 retention_seconds:int8 broker:text \
              name_at_broker:text definition:text",
             |s| {
                 let topics = s.catalog.topics.iter().filter_map(|(id, topic)| Some((s.catalog.tables.get(id)?, topic)));
@@ -51,7 +51,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         ),
         table(
             "materialized_views",
-            "view_id:oid name:text owner:text rows:int8 refresh_seconds:int8 as_of:timestamptz last_error:text \
+            "view_id:int8 name:text owner:text rows:int8 refresh_seconds:int8 as_of:timestamptz last_error:text \
              definition:text",
             |s| {
                 let views =
@@ -74,7 +74,7 @@ pub(super) fn tables() -> Vec<Declaration> {
         ),
         async_table(
             "consumers",
-            "consumer_id:oid name:text topic:text owner:text waiting:int8 lag_seconds:float8 rejected:int8 \
+            "consumer_id:int8 name:text topic:text owner:text waiting:int8 lag_seconds:float8 rejected:int8 \
              last_error:text definition:text batched:bool",
             |context| {
                 async move {

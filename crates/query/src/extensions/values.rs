@@ -4,7 +4,7 @@
 
 use crate::datums::{self, MAX_PRECISION};
 use crate::rows;
-use atoll_model::{Error, Result, SqlType};
+use atoll_model::{Error, ErrorKind, Result, SqlType, Value, text};
 use atoll_sql::algebra::Expr;
 use atoll_sql::catalog::{Category, TypeId};
 use atoll_sql::types::{Datum, Type};
@@ -67,7 +67,20 @@ fn to_array(values: &[Datum], id: TypeId) -> Result<ArrayRef> {
     };
     let stored = stored_type(&ty)?;
     let converted = values.iter().map(|value| datums::to_stored(value, &stored)).collect::<Result<Vec<_>>>()?;
+    if converted.iter().any(is_infinite) {
+        let message = "this function does not accept infinite dates or timestamps";
+        return Err(Error::new(ErrorKind::DatetimeOverflow, message));
+    }
     rows::build(&stored, converted.len(), converted.iter())
+}
+
+fn is_infinite(value: &Value) -> bool {
+    match value {
+        Value::Date(days) => !text::DATES.contains(&i64::from(*days)),
+        Value::Timestamp(micros) | Value::TimestampTz(micros) => !text::TIMESTAMPS.contains(micros),
+        Value::Array(elements) => elements.iter().any(is_infinite),
+        _ => false,
+    }
 }
 
 fn greatest_scale(values: &[Datum]) -> u16 {

@@ -9,8 +9,9 @@ use super::expr::Scope;
 use super::node::{self, Node, built};
 use super::value::{Value, case};
 use super::{decimal, relation, window};
-use crate::read::{MAX, MIN, SUM};
+use crate::read::{MAX, MIN, SUM, numeric};
 use atoll_model::SqlType;
+use atoll_ports::query;
 use atoll_sql::algebra::{self, AggregateCall, ColumnId, ExprKind, FunctionCall, Relation};
 use atoll_sql::catalog::{self, TypeId};
 use atoll_sql::types::Datum;
@@ -122,6 +123,8 @@ pub(super) fn lower_call(
         ("count", true) => Some(Value::bigint(collect(cx, count_distinct(value.key(&cx.functions))))),
         ("count", false) => Some(Value::bigint(collect(cx, count(value.expr)))),
         (name @ ("min" | "max"), _) if value.form().is_ordered() => Some(extreme(cx, value, name == "min", collect)),
+        ("min", _) => exact(cx, query::Aggregate::Min, &value, collect),
+        ("max", _) => exact(cx, query::Aggregate::Max, &value, collect),
         ("bool_and" | "every", _) => Some(Value::boolean(collect(cx, bool_and(value.expr)))),
         ("bool_or", _) => Some(Value::boolean(collect(cx, bool_or(value.expr)))),
         ("sum", false) if value.codec.ty == TypeId::FLOAT4 => {
@@ -166,8 +169,15 @@ fn sum(cx: &mut Context<'_>, value: &Value, collect: &mut Collect<'_>) -> Option
                 decimal::with_scale(sum, digits, collect(cx, MAX.call(vec![scale])), from_minimal)
             })
         }
-        _ => None,
+        _ => exact(cx, query::Aggregate::Sum, value, collect),
     }
+}
+
+/// Aggregates numerics that have no `Decimal128` form.
+fn exact(cx: &mut Context<'_>, function: query::Aggregate, value: &Value, collect: &mut Collect<'_>) -> Option<Value> {
+    let function = numeric::aggregate(function).filter(|_| value.codec.ty == TypeId::NUMERIC)?;
+    let call = function.call(vec![value.exact_numeric(&cx.functions)]);
+    Some(Value::new(collect(cx, call), TypeId::NUMERIC, Form::EXACT_NUMERIC))
 }
 
 fn quotient(cx: &Context<'_>, sum: Value, count: &Value) -> Option<Value> {

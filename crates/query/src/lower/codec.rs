@@ -2,8 +2,9 @@
 //!
 //! Invariant: decoding returns the values that were encoded. Encoding fails if the form cannot hold a value.
 
+use crate::read::numeric;
 use crate::{datums, rows};
-use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, text};
+use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, UNCONSTRAINED_SCALE, text};
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Numeric, Settings, Type};
 use datafusion::arrow::array::{ArrayRef, AsArray, BinaryBuilder, Decimal128Array};
@@ -49,6 +50,9 @@ pub(super) enum DisplayScale {
 }
 
 impl Form {
+    /// The form that holds every `numeric`.
+    pub const EXACT_NUMERIC: Form = Form::Stored(numeric::TYPE);
+
     /// Returns the form of a table's column.
     pub fn of_column(ty: &SqlType) -> Form {
         match *ty {
@@ -56,6 +60,7 @@ impl Form {
                 Form::Decimal(Digits { precision, scale }, DisplayScale::Fixed)
             }
             SqlType::Numeric(None) => Form::Decimal(Digits::widest(UNCONSTRAINED_SCALE), DisplayScale::Minimal),
+            _ if numeric::is_exact(ty) => Form::EXACT_NUMERIC,
             SqlType::Varchar(_) => Form::Stored(SqlType::Text),
             _ => Form::Stored(ty.without_second_digits()),
         }
@@ -63,8 +68,8 @@ impl Form {
 
     /// Returns true if Arrow compares the values as SQL does.
     pub fn is_ordered(&self) -> bool {
-        use SqlType::{Array, Inet, Interval, Json, Jsonb, Numeric};
-        !matches!(self, Form::Encoded | Form::Stored(Array(_) | Inet | Interval | Json | Jsonb | Numeric(_)))
+        use SqlType::{Array, Exact, Inet, Interval, Json, Jsonb, Numeric};
+        !matches!(self, Form::Encoded | Form::Stored(Array(_) | Exact(_) | Inet | Interval | Json | Jsonb | Numeric(_)))
     }
 
     pub fn arrow(&self) -> DataType {
@@ -93,6 +98,11 @@ impl Codec {
         let element = ty.element().unwrap_or(ty);
         (element != TypeId::RECORD && !element.info().name.starts_with("reg"))
             .then_some(Codec { ty, form: Form::Encoded })
+    }
+
+    /// Returns true if the arrays hold the text format that a client receives, whatever its settings.
+    pub(crate) fn is_result_text(&self) -> bool {
+        matches!(self.form, Form::Stored(SqlType::Exact(ExactType::Jsonb | ExactType::Numeric(_))))
     }
 
     /// Returns true if the arrays are those of a result column of type `ty`.

@@ -9,6 +9,7 @@ use super::expr::Scope;
 use super::function::Output;
 use super::value::Value;
 use crate::datums;
+use crate::read::numeric;
 use atoll_model::SqlType;
 use atoll_sql::algebra::{self, ExprKind, FunctionCall};
 use atoll_sql::catalog::{self, CastMethod, TypeId};
@@ -43,10 +44,13 @@ pub(super) fn operands(scope: Scope<'_>, call: &FunctionCall) -> Option<(Expr, E
     let (left, right) = (scope.value(a)?, scope.value(b)?);
     let converted = |constant: &algebra::Expr, other| literal(scope, constant.as_constant()?, constant.ty.id, other);
     if let Some(constant) = converted(b, &left) {
-        return Some((left.expr, constant));
+        return Some((operand(&left), constant));
     }
     if let Some(constant) = converted(a, &right) {
-        return Some((constant, right.expr));
+        return Some((constant, operand(&right)));
+    }
+    if [&left, &right].iter().all(|value| *value.form() == Form::EXACT_NUMERIC) {
+        return Some((operand(&left), operand(&right)));
     }
     let may_join = a.as_constant().or(b.as_constant()).is_none() && operator == Operator::Eq;
     let widened = |own: &algebra::Expr, other: &algebra::Expr| {
@@ -61,6 +65,11 @@ pub(super) fn operands(scope: Scope<'_>, call: &FunctionCall) -> Option<(Expr, E
     // Keys cost more than one comparison of the values, but a join can hash them.
     (may_join && left.codec.ty == right.codec.ty)
         .then(|| [left, right].map(|value| value.convert(Output::Key, scope.functions)).into())
+}
+
+/// Returns the expression that the result of [`literal`] is compared with.
+fn operand(value: &Value) -> Expr {
+    if *value.form() == Form::EXACT_NUMERIC { numeric::key(value.expr.clone()) } else { value.expr.clone() }
 }
 
 /// Compares an integer with a `numeric` constant without a fraction as integers.
@@ -97,7 +106,7 @@ fn literal(scope: Scope<'_>, value: &Datum, ty: TypeId, other: &Value) -> Option
     use TypeId as T;
     let target = other.codec.ty;
     let converted = match (ty, target, other.form()) {
-        (.., form) if !form.is_ordered() => return None,
+        (.., form) if !form.is_ordered() && *form != Form::EXACT_NUMERIC => return None,
         _ if ty == target || value.is_null() => value.clone(),
         (T::INT2 | T::INT4 | T::INT8, _, Form::Stored(stored)) => {
             datums::from_stored(datums::equal_stored(value, stored)?, stored).ok()?
@@ -108,7 +117,7 @@ fn literal(scope: Scope<'_>, value: &Datum, ty: TypeId, other: &Value) -> Option
         }
         _ => return None,
     };
-    Value::literal(&converted, other.codec.clone()).map(|value| value.expr)
+    Value::literal(&converted, other.codec.clone()).as_ref().map(operand)
 }
 
 fn cast(scope: Scope<'_>, value: &Datum, from: TypeId, to: TypeId) -> Option<Datum> {
@@ -130,7 +139,7 @@ pub(super) fn in_list(scope: Scope<'_>, call: &FunctionCall, negated: bool) -> O
     let list = |value: &Value| {
         let items = array.elements().iter().map(|item| literal(scope, item, call.argument_types[1], value));
         let items = items.collect::<Option<Vec<_>>>()?;
-        Some(if items.is_empty() { lit(negated) } else { value.expr.clone().in_list(items, negated) })
+        Some(if items.is_empty() { lit(negated) } else { operand(value).in_list(items, negated) })
     };
     let as_bigint = || Value::bigint(value.cast(&Form::Stored(SqlType::Int8)));
     list(&value).or_else(|| list(&value.form().arrow().is_integer().then(as_bigint)?))

@@ -63,7 +63,7 @@ impl<'a> Scope<'a> {
             _ => {}
         });
         let inputs = read.iter().map(|column| self.columns.get(column)).collect::<Option<Vec<_>>>()?;
-        let codec = result_codec(expr, &inputs).filter(|_| !needs_backend)?;
+        let codec = result_codec(expr).filter(|_| !needs_backend)?;
         let call = self.functions.call(own, &inputs, Output::Value(codec.clone()));
         Some(Value::new(call, codec.ty, codec.form))
     }
@@ -229,17 +229,7 @@ fn is_small(value: &Value) -> bool {
 }
 
 /// Chooses the form for the results of the row evaluator.
-fn result_codec(expr: &algebra::Expr, inputs: &[&Value]) -> Option<Codec> {
-    // The stored form of dates and timestamps has no infinity.
-    let is_time = |ty| matches!(ty, TypeId::DATE | TypeId::TIMESTAMP | TypeId::TIMESTAMPTZ);
-    let may_be_infinite = |value: &Value| is_time(value.codec.ty) && *value.form() == Form::Encoded;
-    let constant = |part: &algebra::Expr| Value::constant(part.as_constant()?, &part.ty);
-    if is_time(expr.ty.id)
-        && (inputs.iter().any(|input| may_be_infinite(input))
-            || expr.any(&mut |part| constant(part).is_some_and(|value| may_be_infinite(&value))))
-    {
-        return Codec::encoded(expr.ty.id);
-    }
+fn result_codec(expr: &algebra::Expr) -> Option<Codec> {
     match decimal::result_digits(expr) {
         Some(digits) => Some(Codec { ty: expr.ty.id, form: Form::Decimal(digits, DisplayScale::Fixed) }),
         None => Codec::of(&expr.ty),

@@ -5,6 +5,7 @@
 use super::codec::{Codec, Digits, DisplayScale, Form};
 use super::decimal;
 use super::function::{Functions, Output};
+use crate::read::numeric;
 use atoll_model::SqlType;
 use atoll_sql::algebra::{self, ColumnId};
 use atoll_sql::catalog::TypeId;
@@ -80,9 +81,16 @@ impl Value {
             // The sum turns -0 into 0.
             Form::Stored(SqlType::Float4) => self.expr.clone() + lit(0_f32),
             Form::Stored(SqlType::Float8) => self.expr.clone() + lit(0_f64),
+            form if *form == Form::EXACT_NUMERIC => numeric::key(self.expr.clone()),
             form if form.is_ordered() => self.expr.clone(),
             _ => self.convert(Output::Key, functions),
         }
+    }
+
+    /// Returns a `numeric` in [`Form::EXACT_NUMERIC`].
+    pub fn exact_numeric(&self, functions: &Functions) -> Expr {
+        let codec = Codec { ty: TypeId::NUMERIC, form: Form::EXACT_NUMERIC };
+        if self.codec == codec { self.expr.clone() } else { self.convert(Output::Value(codec), functions) }
     }
 
     pub fn convert(&self, output: Output, functions: &Functions) -> Expr {

@@ -6,6 +6,7 @@ use super::context::Context;
 use super::node::{self, Node, built};
 use super::value::Value;
 use super::{aggregate, relation};
+use crate::read::numeric;
 use atoll_sql::algebra::{self, FrameBound, FrameExclusion, FrameUnit, WindowCall};
 use atoll_sql::catalog::TypeId;
 use datafusion::arrow::datatypes::DataType;
@@ -90,7 +91,11 @@ fn lower_call(cx: &mut Context<'_>, node: &mut Node, call: &WindowCall, calls: &
         _ => {
             let mut has_window_form = true;
             let collect: &mut aggregate::Collect<'_> = &mut |cx, call| match call {
-                Expr::AggregateFunction(call) if call.params.order_by.is_empty() => {
+                Expr::AggregateFunction(call)
+                    if call.params.order_by.is_empty()
+                        && (frame.start_bound.is_unbounded()
+                            || numeric::aggregate_named(call.func.name()).is_none()) =>
+                {
                     calls.add(cx, WindowFunction::new(call.func, call.params.args), frame.clone())
                 }
                 other => {

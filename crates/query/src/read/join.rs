@@ -143,6 +143,11 @@ impl ScanAnalysis {
     }
 }
 
+/// Returns the column whose values a join key compares.
+pub(super) fn key_column(key: &Expr) -> Option<&Column> {
+    super::numeric::key_argument(key).unwrap_or(key).try_as_col()
+}
+
 fn reduce(join: &Join, analysis: &mut ScanAnalysis) {
     let (can_prune_left, can_prune_right) = match join.join_type {
         JoinType::Inner | JoinType::LeftSemi | JoinType::RightSemi => (true, true),
@@ -151,7 +156,7 @@ fn reduce(join: &Join, analysis: &mut ScanAnalysis) {
         JoinType::Full => (false, false),
     };
     for (l, r) in &join.on {
-        let (Expr::Column(l), Expr::Column(r)) = (l, r) else { continue };
+        let (Some(l), Some(r)) = (key_column(l), key_column(r)) else { continue };
         let (Some(left), Some(right)) = (origin(&join.left, l), origin(&join.right, r)) else { continue };
         let kept = |source: &ColumnOrigin<'_>| {
             let mut kept = source.table.reduce(&source.scan.filters);

@@ -39,7 +39,7 @@ pub(crate) use error::{external, map_error};
 pub use explain::ExplainOptions;
 pub(crate) use explain::{Report, Step};
 pub use interrupt::Interrupt;
-pub(crate) use kernels::{MAX, MIN, SUM, checked_arithmetic};
+pub(crate) use kernels::{MAX, MIN, SUM, checked_arithmetic, numeric};
 use localize::table_of;
 pub use partials::PartialAggregateCache;
 pub(crate) use partials::Refresh;

@@ -7,7 +7,7 @@
 //! Invariant: every fragment read on either side is in exactly one pair. No row is lost, joined twice, or reported as
 //! unmatched twice. This also holds for outer and semi joins.
 
-use super::join::{matching_fragment_pairs, origin};
+use super::join::{key_column, matching_fragment_pairs, origin};
 use super::localize::table_of;
 use super::table::AtollTable;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
@@ -46,8 +46,7 @@ fn fragment_pairs(join: &Join) -> Option<Vec<(usize, usize)>> {
         return None;
     }
     join.on.iter().find_map(|(l, r)| {
-        let (Expr::Column(l), Expr::Column(r)) = (l, r) else { return None };
-        let (l, r) = (origin(&join.left, l)?, origin(&join.right, r)?);
+        let (l, r) = (origin(&join.left, key_column(l)?)?, origin(&join.right, key_column(r)?)?);
         let matching_pairs = matching_fragment_pairs(&l.table.table, &l.column, &r.table.table, &r.column)?;
         let pairs: Vec<(usize, usize)> =
             matching_pairs.into_iter().filter(|(l, r)| left.contains(l) && right.contains(r)).collect();

@@ -6,6 +6,7 @@
 //! ranges. The predicate is evaluated again above the scan. A WHERE clause keeps a row only if its condition is true,
 //! so NULL can be treated as false throughout.
 
+use super::numeric;
 use crate::rows;
 use atoll_model::{ColumnId, Domain, FragmentBounds, Fragmentation, SqlType, Table, Value};
 use datafusion::arrow::datatypes::DataType;
@@ -207,11 +208,12 @@ fn comparison_domain(table: &Table, expr: &Expr) -> Option<(ColumnId, Domain)> {
     }
 }
 
-/// Returns the column's position if the expression is a column reference. Looks through widening integer casts, which
-/// preserve order and values.
+/// Returns the column's position if the expression is a column reference. Looks through widening integer casts and
+/// the keys of numerics, which preserve order and values.
 pub(super) fn column_of(table: &Table, expr: &Expr) -> Option<usize> {
     match expr {
         Expr::Column(c) => table.position_of(&c.name),
+        Expr::ScalarFunction(_) => column_of(table, numeric::key_argument(expr)?),
         Expr::Alias(a) => column_of(table, &a.expr),
         Expr::Cast(cast) => {
             let column = column_of(table, &cast.expr)?;
@@ -231,7 +233,7 @@ pub(super) fn column_of(table: &Table, expr: &Expr) -> Option<usize> {
 /// Returns the expression's value if it is a constant.
 fn literal(expr: &Expr) -> Option<ScalarValue> {
     match expr {
-        Expr::Literal(value, _) => Some(value.clone()),
+        Expr::Literal(value, _) => numeric::key_constant(expr).or_else(|| Some(value.clone())),
         Expr::Alias(a) => literal(&a.expr),
         Expr::Cast(cast) => literal(&cast.expr)?.cast_to(cast.field.data_type()).ok(),
         _ => None,

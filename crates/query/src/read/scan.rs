@@ -255,11 +255,14 @@ fn properties(
         None => &table.key,
     };
     // The ordering covers the leading key columns that are read and that Arrow sorts in the same order as the storage
-    // engine. That excludes floats (-0 and NaN differ) and arrays.
+    // engine. That excludes floats (-0 and NaN differ), arrays and exact types.
     let ordering = key_columns.iter().map_while(|id| {
         let position = table.position(*id)?;
         let column_index = columns.iter().position(|c| *c == position)?;
-        let sorted = !matches!(table.columns[position].ty, SqlType::Float4 | SqlType::Float8 | SqlType::Array(_));
+        let sorted = !matches!(
+            table.columns[position].ty,
+            SqlType::Float4 | SqlType::Float8 | SqlType::Array(_) | SqlType::Exact(_)
+        );
         let options = SortOptions { descending: reverse, nulls_first: reverse };
         sorted.then(|| {
             PhysicalSortExpr::new(Arc::new(Column::new(schema.field(column_index).name(), column_index)), options)

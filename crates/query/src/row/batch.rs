@@ -155,6 +155,9 @@ impl Part {
             if own.codec.is_result_form(&result.ty) {
                 return Ok((result.ty.clone(), rows::cast_to_sql_type(batch.column(own.arrays[0]), &result.ty)?));
             }
+            if own.codec.is_result_text() {
+                return Ok((SqlType::Text, batch.column(own.arrays[0]).clone()));
+            }
             let values = self.decode(own, batch)?.into_iter();
             let texts = values.map(|value| datums::to_result(&value, &result.ty, &self.settings));
             Ok((

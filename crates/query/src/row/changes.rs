@@ -2,7 +2,7 @@
 //!
 //! Invariant: nothing is written until every row to update or delete is locked and known to be unchanged.
 
-use crate::row_id;
+use crate::{datums, row_id};
 use atoll_model::leaderless::Rules;
 use atoll_model::{Result, Row, Table, Value};
 use atoll_ports::cluster::{Cluster, FragmentRef, Transaction};
@@ -78,12 +78,13 @@ impl TableChanges {
             .chain([&self.table.key])
             .map(|columns| columns.iter().filter_map(|id| self.table.position(*id)).collect())
             .collect();
-        let unique_values = |row: &Row| -> Vec<_> {
-            keys.iter()
-                .enumerate()
-                .map(|(nth, key)| row_id::encode(nth, &key.iter().map(|at| row[*at].clone()).collect::<Vec<_>>()).ok())
-                .collect()
+        let sql_key = |row: &Row, key: &[usize]| {
+            key.iter().try_fold(Vec::new(), |mut bytes, at| {
+                let value = datums::from_stored(row[*at].clone(), &self.table.columns[*at].ty).ok()?;
+                value.append_key(&mut bytes).ok().map(|()| bytes)
+            })
         };
+        let unique_values = |row: &Row| -> Vec<_> { keys.iter().map(|key| sql_key(row, key)).enumerate().collect() };
         let freed: HashSet<_> = self.changed.iter().flat_map(|change| &change.old).flat_map(unique_values).collect();
         let inserted =
             self.inserted.extract_if(.., |row| !unique_values(row).iter().any(|value| freed.contains(value))).collect();

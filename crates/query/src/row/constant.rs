@@ -35,7 +35,7 @@ pub fn evaluate_constant(
     let plan = context.value(expr, &column_type).map_err(Error::without_position)?;
     let mut value = Expr::default();
     plan.root.walk_exprs(&mut |bound| value = bound.clone());
-    rounding::round_value(&mut value, &column_type)?;
+    rounding::round_value(&mut value, ty)?;
     if let Some(session) = session {
         let cx = CallContext { catalog: definitions.catalog(), identity, settings, session, relations: definitions };
         let constants = Constants {

@@ -8,8 +8,8 @@ use super::sources::Sources;
 use super::stored_table::StoredTable;
 use super::{rounding, suitability};
 use crate::access::{FilterColumns, Identity};
-use crate::datums;
 use crate::schema::{CatalogSchema, Definitions, Source};
+use crate::{catalogs, datums};
 use atoll_model::{Catalog, Error, ErrorKind, RelationId, Result, SqlType, Table, Value};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::session::ResultColumn;
@@ -120,7 +120,7 @@ impl RowPlan {
         let declared: Vec<Option<TypeId>> =
             options.declared_types.iter().map(|ty| Some(datums::type_of(ty.as_ref()?).ok()?.id)).collect();
         let mut algebra = bind(Context { schema: &schema, settings: &settings, text: options.text }, &declared)?;
-        rounding::round_assignments(&mut algebra.root, options.text)?;
+        rounding::round_assignments(&mut algebra.root, definitions.catalog(), options.text)?;
         algebra.optimize();
         let (mut sources, mut targets) = (Sources::default(), Vec::<Arc<Table>>::new());
         let (mut locks_rows, mut updates_on_conflict, mut changes) = (false, None, 0);
@@ -150,7 +150,7 @@ impl RowPlan {
         };
         let point = Point::of(&algebra.root, &sources);
         let mut plan = RowPlan {
-            columns: algebra.output.iter().flatten().map(datums::result_column).collect(),
+            columns: algebra.output.iter().flatten().map(result_column).collect(),
             parameter_types: algebra.parameters.iter().enumerate().map(parameter_type).collect(),
             declared_types: options.declared_types.to_vec(),
             catalog: definitions.catalog().clone(),
@@ -296,6 +296,11 @@ impl RowPlan {
         }
         found
     }
+}
+
+fn result_column(column: &algebra::OutputColumn) -> ResultColumn {
+    let result = datums::result_column(column);
+    ResultColumn { is_oid: result.is_oid || catalogs::is_object_id(column), ..result }
 }
 
 /// Returns true if an operation can have another result in a later statement with the same time zone and date style.

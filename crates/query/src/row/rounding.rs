@@ -1,19 +1,21 @@
 //! Rounds floats and text that are assigned to a `numeric` column without a declared scale.
 //!
-//! Such a column stores [`UNCONSTRAINED_SCALE`] fractional digits, and rejects an exact number that has more.
+//! Unless its type is [exact](SqlType::Exact), such a column stores [`UNCONSTRAINED_SCALE`] fractional digits, and
+//! rejects any other number that has more.
 //!
 //! Invariant: a value is rounded only if it may be computed from a float, from text or from a quoted number.
 
-use atoll_model::{Error, Result, UNCONSTRAINED_SCALE};
+use crate::datums;
+use atoll_model::{Catalog, Error, RelationId, Result, SqlType, UNCONSTRAINED_SCALE};
 use atoll_sql::algebra::{Action, Assignments, ColumnId, Conversion, Expr, ExprKind, FunctionCall, Modify, Relation};
 use atoll_sql::catalog::{self, TypeId};
-use atoll_sql::types::{Datum, NO_MODIFIER, Numeric, Type};
+use atoll_sql::types::{Datum, Numeric, Type};
 use std::collections::HashSet;
 
 /// Rounds the inexact values that a statement assigns. `text` is the text that it was parsed from.
-pub(super) fn round_assignments(root: &mut Relation, text: &str) -> Result<()> {
+pub(super) fn round_assignments(root: &mut Relation, catalog: &Catalog, text: &str) -> Result<()> {
     let has_unconstrained_column = |operator: &Relation| match operator {
-        Relation::Modify(_, modify) => modify.table.columns.iter().any(|column| is_unconstrained(&column.ty)),
+        Relation::Modify(_, modify) => !unconstrained_columns(modify, catalog).is_empty(),
         _ => false,
     };
     if !root.operators().into_iter().any(has_unconstrained_column) {
@@ -23,7 +25,7 @@ pub(super) fn round_assignments(root: &mut Relation, text: &str) -> Result<()> {
     let mut pending = vec![root];
     while let Some(relation) = pending.pop() {
         match relation {
-            Relation::Modify(_, modify) => round_change(modify, text, &inexact)?,
+            Relation::Modify(_, modify) => round_change(modify, catalog, text, &inexact)?,
             other => other.for_each_input_mut(&mut |input| pending.push(input)),
         }
     }
@@ -31,7 +33,7 @@ pub(super) fn round_assignments(root: &mut Relation, text: &str) -> Result<()> {
 }
 
 /// Rounds a value for a column of type `ty`, if it is inexact.
-pub(super) fn round_value(value: &mut Expr, ty: &Type) -> Result<()> {
+pub(super) fn round_value(value: &mut Expr, ty: &SqlType) -> Result<()> {
     if is_unconstrained(ty) && is_inexact(value, "") { round(value) } else { Ok(()) }
 }
 
@@ -66,11 +68,11 @@ fn inexact_columns(root: &Relation, text: &str) -> HashSet<ColumnId> {
     inexact
 }
 
-fn round_change(modify: &mut Modify, text: &str, inexact: &HashSet<ColumnId>) -> Result<()> {
+fn round_change(modify: &mut Modify, catalog: &Catalog, text: &str, inexact: &HashSet<ColumnId>) -> Result<()> {
     fn assigned(assignments: &mut Assignments) -> impl Iterator<Item = (usize, &mut Expr)> {
         assignments.values.iter_mut().map(|(index, value)| (*index, value))
     }
-    let mut values = Vec::new();
+    let (unconstrained, mut values) = (unconstrained_columns(modify, catalog), Vec::new());
     for (_, action) in &mut modify.actions {
         match action {
             Action::Insert(row, on_conflict) => {
@@ -85,7 +87,7 @@ fn round_change(modify: &mut Modify, text: &str, inexact: &HashSet<ColumnId>) ->
     }
     for (index, value) in values {
         let may_be_inexact = is_inexact(value, text) || value.reads(|column| inexact.contains(&column));
-        if may_be_inexact && is_unconstrained(&modify.table.columns[index].ty) {
+        if may_be_inexact && unconstrained.contains(&index) {
             round(value)?;
         }
     }
@@ -96,8 +98,15 @@ fn is_numeric(ty: &Type) -> bool {
     ty.id.element().unwrap_or(ty.id) == TypeId::NUMERIC
 }
 
-fn is_unconstrained(ty: &Type) -> bool {
-    is_numeric(ty) && ty.modifier == NO_MODIFIER
+fn is_unconstrained(ty: &SqlType) -> bool {
+    *datums::element_type(ty) == SqlType::Numeric(None)
+}
+
+/// Returns the indexes of the target's columns for which values are rounded.
+fn unconstrained_columns(modify: &Modify, catalog: &Catalog) -> Vec<usize> {
+    let columns = catalog.tables.get(&RelationId(modify.table.oid)).into_iter().flat_map(|table| &table.columns);
+    let visible = columns.filter(|column| !column.hidden).enumerate();
+    visible.filter(|(_, column)| is_unconstrained(&column.ty)).map(|(index, _)| index).collect()
 }
 
 fn is_inexact(value: &Expr, text: &str) -> bool {
@@ -137,4 +146,61 @@ fn round(value: &mut Expr) -> Result<()> {
     let apply = if ty == TypeId::NUMERIC { ExprKind::Let } else { ExprKind::MapArray };
     *value = Expr::new(apply(Box::new(original), Box::new(call("trim_scale", vec![rounded])?)), ty, position);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::Identity;
+    use crate::row::{BindOptions, RowPlan, evaluate_constant};
+    use crate::schema::Definitions;
+    use atoll_model::{CatalogCommand, ErrorKind, NewColumn, NewTable, Value, text};
+    use atoll_sql::syntax::{self, tree};
+    use std::sync::Arc;
+
+    const NUMERIC: SqlType = SqlType::Numeric(None);
+
+    fn definitions(ty: SqlType) -> Result<Arc<Definitions>> {
+        let (name, missing) = ("n".to_owned(), Value::Null);
+        let column = NewColumn { name, ty, not_null: false, default: None, missing, identity: None, merge: None };
+        let catalog =
+            Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(NewTable::new("t", vec![column]))))?;
+        Ok(Arc::new(Definitions::new(Arc::new(catalog))))
+    }
+
+    fn is_rounded(source: &str, ty: SqlType) -> Result<bool> {
+        let text = &format!("INSERT INTO t {source}");
+        let parsed = syntax::parse(text)?;
+        let tree::Statement::Dml(insert) = &parsed[0].statement else { panic!("{text} is no INSERT") };
+        let options = BindOptions { text, ..BindOptions::default() };
+        let plan = RowPlan::bind(insert, &definitions(ty)?, &Identity::of("atoll"), options)?;
+        Ok(plan.any_call(|call| call.function.name == "round"))
+    }
+
+    #[test]
+    fn rounds_only_floats_and_text() -> Result<()> {
+        for source in ["VALUES (2 / 3::float8)", "VALUES (1), ('0.666666666666')", "SELECT (2 / 3::float8)::numeric"] {
+            assert!(is_rounded(source, NUMERIC)?, "{source}");
+            assert!(!is_rounded(source, NUMERIC.exact())?, "{source}");
+        }
+        for source in
+            ["VALUES (0.666666666666)", "VALUES (-0.666666666666)", "SELECT 2 / 3.0 WHERE random()::numeric < 1"]
+        {
+            assert!(!is_rounded(source, NUMERIC)?, "{source}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn stores_rounded_values_and_rejects_others() -> Result<()> {
+        let store = |expr: &str, ty: &SqlType| {
+            let (expr, definitions) = (syntax::parse_expression(expr)?, definitions(NUMERIC)?);
+            evaluate_constant(&expr, ty, &definitions, &Identity::of("atoll"), None)
+        };
+        let array = SqlType::Array(Box::new(NUMERIC));
+        assert_eq!(store("2 / 3::float8", &NUMERIC)?, text::parse(&NUMERIC, "0.6666666667")?);
+        assert_eq!(store("ARRAY[1 / 3::float8, 1.5]", &array)?, text::parse(&array, "{0.3333333333,1.5}")?);
+        assert_eq!(store("2 / 3.0", &NUMERIC).map_err(|error| error.kind()), Err(ErrorKind::NumericOutOfRange));
+        Ok(())
+    }
 }

@@ -54,7 +54,7 @@ pub(super) fn domains(table: &StoredTable, restrictions: &[(usize, Restriction)]
             Restriction::OneOf(values) => {
                 let mut values: Vec<Value> = values.iter().filter_map(stored).collect();
                 values.sort_by(|a, b| a.compare(b).unwrap_or(Ordering::Equal));
-                values.dedup();
+                values.dedup_by(|a, b| a.matches(b));
                 Domain::Values(values)
             }
             _ if !has_stored_order(&column.ty) => continue,

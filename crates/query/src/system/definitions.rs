@@ -194,11 +194,9 @@ pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds, hide_va
         v => {
             let ty = types.get(position).cloned().unwrap_or(SqlType::Text);
             let text = atoll_model::text::to_text(&ty, v);
-            if v.as_i64().is_some() || matches!(v, Value::Numeric(..)) {
-                text
-            } else {
-                format!("'{}'", text.replace('\'', "''"))
-            }
+            // NaN and the infinities need quotes.
+            let is_decimal = matches!(ty.base(), SqlType::Numeric(_)) && text.ends_with(|c: char| c.is_ascii_digit());
+            if v.as_i64().is_some() || is_decimal { text } else { format!("'{}'", text.replace('\'', "''")) }
         }
     };
     let range = |bounds: &[RangeBound]| {

@@ -45,13 +45,17 @@ pub(crate) async fn create_table_as(
     if plan.writes() {
         return Err(Error::unsupported(format!("{tag} must not use data-modifying statements in WITH")));
     }
-    let define = |columns| steps::bind_with(cx, text, |binder| ddl::create_table(binder, create, Some(columns)));
-    let mut columns = ddl::columns_from_query(output(plan), &query.columns)?;
-    // The final column types depend on the rows, but an invalid statement must fail before its query runs.
-    privileges::check_steps(&define(columns.clone())?.steps, &cx.catalog(), cx.identity())?;
+    let define = |binder: &ddl::Binder<'_>, rows: &[Vec<Datum>]| -> Result<BoundDdl> {
+        let mut columns = ddl::columns_from_query(output(plan), &query.columns, binder.exact_types)?;
+        scales::widen(&mut columns, &plan.algebra, (!is_view).then_some(rows));
+        ddl::create_table(binder, create, Some(columns))
+    };
+    // The final column types can depend on the rows, but an invalid statement must fail before its query runs.
+    let provisional = steps::bind_with(cx, text, |binder| define(binder, &[])).await?;
+    privileges::check_steps(&provisional.steps, &cx.catalog(), cx.identity())?;
     let rows = if query.with_data { cx.rows(plan, parameters).await? } else { vec![] };
-    scales::widen(&mut columns, &plan.algebra, (!is_view).then_some(rows.as_slice()));
-    steps::execute(cx, BoundDdl { tag: "CREATE TABLE", ..define(columns)? }).await?;
+    let bound = steps::bind_with(cx, text, |binder| define(binder, &rows)).await?;
+    steps::execute(cx, BoundDdl { tag: "CREATE TABLE", ..bound }).await?;
     if !query.with_data {
         return Ok(Execution::Done { tag, rows: None });
     }

@@ -31,8 +31,8 @@ pub(crate) async fn run_ddl(cx: &StatementContext, statement: &Statement, text: 
         Statement::ImportForeignSchema(import) => bind_import(cx, import, text).await?,
         _ => {
             check_consumer(cx, statement).await?;
-            let bound = steps::bind_with(cx, text, |binder| ddl::bind(statement, binder))?;
-            bound.ok_or_else(|| unsupported::error(statement))?
+            let unsupported = || unsupported::error(statement);
+            steps::bind_with(cx, text, |binder| ddl::bind(statement, binder)?.ok_or_else(unsupported)).await?
         }
     };
     let tag = bound.tag;
@@ -48,7 +48,7 @@ async fn bind_import(cx: &StatementContext, import: &ImportForeignSchema, text: 
         .site(&import.server)
         .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("site \"{}\" does not exist", import.server)))?;
     let tables = cx.shared.cluster.sites().site_tables(site.id, &import.schema).await?;
-    steps::bind_with(cx, text, |binder| ddl::import_schema(binder, site, import, &tables))
+    steps::bind_with(cx, text, |binder| ddl::import_schema(binder, site, import, &tables)).await
 }
 
 /// Makes the checks of CREATE CONSUMER and ALTER CONSUMER that need the transaction.

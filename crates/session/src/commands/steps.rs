@@ -7,17 +7,51 @@ use super::unreplicated;
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
-use atoll_model::{BOOTSTRAP_ROLE, Catalog, CatalogCommand, Error, Result};
+use atoll_model::{BOOTSTRAP_ROLE, Catalog, CatalogCommand, EXACT_TYPES_FORMAT, Error, Result, TableChange};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::Notice;
 use atoll_query::row::{BindOptions, RowPlan};
 use atoll_sql::syntax::tree::Dml;
 use std::sync::Arc;
 
-/// Calls `bind` with a binder for the transaction's current catalog.
-pub(super) fn bind_with<T>(cx: &StatementContext, text: &str, bind: impl FnOnce(&Binder<'_>) -> T) -> T {
+/// Binds a statement against the transaction's current catalog. New columns get exact types, unless a node may be
+/// unable to read them.
+pub(super) async fn bind_with(
+    cx: &StatementContext,
+    text: &str,
+    bind: impl Fn(&Binder<'_>) -> Result<BoundDdl>,
+) -> Result<BoundDdl> {
     let definitions = cx.definitions();
-    bind(&Binder { session: Some(&*cx.view), ..Binder::new(&definitions, cx.identity(), text) })
+    let binder = |exact_types| Binder {
+        session: Some(&*cx.view),
+        exact_types,
+        ..Binder::new(&definitions, cx.identity(), text)
+    };
+    let bound = bind(&binder(true))?;
+    let needs_newer_format = bound.steps.iter().any(adds_exact_column) && !definitions.catalog().uses_exact_types();
+    if !needs_newer_format || cx.shared.cluster.maintenance().supports_catalog_format(EXACT_TYPES_FORMAT).await {
+        return Ok(bound);
+    }
+    let mut bound = bind(&binder(false))?;
+    bound.notices.push(Notice {
+        severity: "NOTICE",
+        sqlstate: "00000",
+        message: "the new numeric, interval, jsonb and array columns have the limits of earlier releases".to_owned(),
+        hint: Some("To avoid these limits, create the columns while all nodes are upgraded and running."),
+    });
+    Ok(bound)
+}
+
+fn adds_exact_column(step: &DdlStep) -> bool {
+    let DdlStep::Apply(command) = step else { return false };
+    let columns = match command {
+        CatalogCommand::CreateTable(table)
+        | CatalogCommand::CreateTopic { table, .. }
+        | CatalogCommand::CreateMaterialized { table, .. } => table.columns.as_slice(),
+        CatalogCommand::AlterTable { change: TableChange::AddColumn(column), .. } => std::slice::from_ref(column),
+        _ => &[],
+    };
+    columns.iter().any(|column| column.ty.is_exact())
 }
 
 /// Authorizes and executes the steps of a statement. Each step sees the catalog that the previous ones produced.

@@ -26,12 +26,14 @@ pub(crate) struct Binder<'a> {
     pub(crate) text: &'a str,
     /// The session, for constants such as `now()` and `current_setting(…)`.
     pub(crate) session: Option<&'a dyn SessionAccess>,
+    /// True if new columns get exact types, which every node of the cluster must support.
+    pub(crate) exact_types: bool,
 }
 
 impl<'a> Binder<'a> {
     /// Creates a binder without a session.
     pub(crate) fn new(definitions: &'a Arc<Definitions>, identity: &'a Identity, text: &'a str) -> Self {
-        Binder { catalog: definitions.catalog(), definitions, identity, text, session: None }
+        Binder { catalog: definitions.catalog(), definitions, identity, text, session: None, exact_types: false }
     }
 
     /// Binds a query or a change with the session's settings.

@@ -13,14 +13,14 @@ use std::collections::HashSet;
 const MAX_COLUMNS: usize = 1600;
 
 /// Derives the columns of `CREATE TABLE … AS` from the query's result. `names` overrides the first names.
-pub(crate) fn columns_from_query(output: &[OutputColumn], names: &[Name]) -> Result<Vec<NewColumn>> {
+pub(crate) fn columns_from_query(output: &[OutputColumn], names: &[Name], exact_types: bool) -> Result<Vec<NewColumn>> {
     if names.len() > output.len() {
         return Err(Error::new(ErrorKind::Syntax, "too many column names were specified"));
     }
     let mut columns = Vec::with_capacity(output.len());
     for (position, column) in output.iter().enumerate() {
         let name = names.get(position).unwrap_or(&column.name);
-        let ty = types::result_type(&column.ty).ok_or_else(|| {
+        let ty = types::result_type(&column.ty, exact_types).ok_or_else(|| {
             Error::unsupported(format!("cannot store column \"{name}\" of type {} in a table", column.ty))
         })?;
         append(&mut columns, plain(name, ty))?;
@@ -125,6 +125,6 @@ fn without_constraints(binder: &Binder<'_>, table: &str, definition: &ColumnDefi
     }
     Ok(match types::bare_name(declared).and_then(leaderless::crdt_column_type) {
         Some((merge, ty)) => NewColumn { merge: Some(merge), ..plain(name, ty) },
-        None => plain(name, types::sql_type(declared)?),
+        None => plain(name, types::column_type(declared, binder.exact_types)?),
     })
 }

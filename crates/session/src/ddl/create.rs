@@ -1,7 +1,7 @@
 //! Binds CREATE TABLE, CREATE TOPIC and CREATE MATERIALIZED VIEW.
 //!
 //! Invariant: binding produces the final definition of every column, constraint and sequence of the new table.
-//! [`Catalog::apply`] adds only IDs and fragments.
+//! [`atoll_model::Catalog::apply`] adds only IDs and fragments.
 
 use super::names::column_names;
 use super::options::{self, TableOptions};
@@ -10,8 +10,8 @@ use super::{
     view,
 };
 use atoll_model::{
-    BLOBS_TABLE, Catalog, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewIndex,
-    NewTable, Result, SqlType,
+    BLOBS_TABLE, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewIndex, NewTable,
+    Result, SiteEngine, SqlType,
 };
 use atoll_sql::syntax::tree::{CreateTable, LikeOption, ObjectKind, Persistence, Phrase, TableElement};
 
@@ -50,9 +50,14 @@ fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColu
     }
     let broker = topic::broker_topic_definition(binder, create, &options)?;
     check_intervals(create.kind, &options)?;
+    // The columns of an existing MySQL table cannot hold more than the base types do.
+    let is_mysql = |name: &String| binder.catalog.site(name).is_some_and(|site| site.engine == SiteEngine::Mysql);
+    let is_mysql_table = adopted.is_some() && options.sites.iter().any(is_mysql);
+    let binder = &Binder { exact_types: binder.exact_types && !is_mysql_table, ..*binder };
     let mut table = NewTable::new(&name, columns.unwrap_or_default());
     add_columns(binder, &mut table, create)?;
     add_constraints(binder, &mut table, &create.elements)?;
+    types::narrow_key(binder.catalog, &mut table);
     let (retention, refresh) = (options.retention.flatten(), options.refresh.flatten());
     if let Some(broker) = broker {
         return Ok(topic::create_broker_topic(table, broker, retention));
@@ -132,7 +137,7 @@ fn add_columns(binder: &Binder<'_>, table: &mut NewTable, create: &CreateTable) 
                 column::append(&mut table.columns, column::define(binder, &table.name, definition)?)?;
             }
             TableElement::Like { table: source, options } => {
-                copy_definition(binder.catalog, table, &own_name(source)?, options)?;
+                copy_definition(binder, table, &own_name(source)?, options)?;
             }
             TableElement::Constraint(_) => {}
         }
@@ -168,7 +173,7 @@ fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableE
 
 /// Binds `LIKE source`.
 fn copy_definition(
-    catalog: &Catalog,
+    binder: &Binder<'_>,
     table: &mut NewTable,
     source: &str,
     options: &[(LikeOption, bool)],
@@ -182,13 +187,15 @@ fn copy_definition(
         let last = options.iter().rfind(|(option, _)| *option == wanted || *option == LikeOption::All);
         last.is_some_and(|(_, including)| *including)
     };
-    let source = catalog.table(source).ok_or_else(|| undefined_table(source))?;
+    let source = binder.catalog.table(source).ok_or_else(|| undefined_table(source))?;
     for original in column::visible(source) {
+        let merge = source.leaderless().and_then(|options| options.merge_of(original.id));
+        let ty = types::for_new_column(&original.ty, binder.exact_types && merge.is_none())?;
         let copy = NewColumn {
             not_null: original.not_null,
             default: original.default.clone().filter(|_| includes(LikeOption::Defaults)),
-            merge: source.leaderless().and_then(|options| options.merge_of(original.id)),
-            ..column::plain(&original.name, original.ty.clone())
+            merge,
+            ..column::plain(&original.name, ty)
         };
         column::append(&mut table.columns, copy)?;
     }

@@ -75,7 +75,8 @@ pub(super) fn bind_default(binder: &Binder<'_>, column: &str, ty: &SqlType, expr
 fn literal_default(binder: &Binder<'_>, ty: &SqlType, input: &str) -> Result<String> {
     let mut literal = build::string(input);
     let value = binder.constant(&literal, ty)?;
-    let has_date = matches!(datums::element_type(ty), SqlType::Date | SqlType::Timestamp(_) | SqlType::TimestampTz(_));
+    let has_date =
+        matches!(datums::element_type(&ty.base()), SqlType::Date | SqlType::Timestamp(_) | SqlType::TimestampTz(_));
     if has_date && text::parse(ty, input).ok().as_ref() != Some(&value) {
         literal = build::string(&text::to_text(ty, &value));
     }

@@ -6,9 +6,10 @@
 //! names the table and column.
 
 use super::column::plain;
-use super::{Binder, BoundDdl, expression, sequence};
+use super::{Binder, BoundDdl, expression, sequence, types};
 use atoll_model::{
     CatalogCommand, Error, ErrorKind, NewColumn, NewFragmentation, NewIndex, NewSequence, NewTable, Result, Site,
+    SiteEngine,
 };
 use atoll_ports::site::{SiteColumn, SiteTable};
 use atoll_query::names::PUBLIC;
@@ -49,6 +50,7 @@ pub(crate) fn import_schema(
     import: &ImportForeignSchema,
     tables: &[SiteTable],
 ) -> Result<BoundDdl> {
+    let binder = &Binder { exact_types: binder.exact_types && site.engine != SiteEngine::Mysql, ..*binder };
     let schema = import.schema.as_str();
     let listed: Vec<&str> = listed_tables(&import.tables).iter().map(|table| table.name.name.as_str()).collect();
     if let Some(name) = listed.iter().find(|name| tables.iter().all(|table| table.name != **name)) {
@@ -119,7 +121,8 @@ fn import_table(binder: &Binder<'_>, site: &Site, schema: &str, table: &SiteTabl
 }
 
 fn import_column(binder: &Binder<'_>, table: &SiteTable, column: &SiteColumn) -> Result<NewColumn, String> {
-    let Some(ty) = column.ty.clone() else { return Err(format!("has unsupported type {}", column.declared_type)) };
+    let ty = column.ty.as_ref().and_then(|ty| types::for_new_column(ty, binder.exact_types).ok());
+    let Some(ty) = ty else { return Err(format!("has unsupported type {}", column.declared_type)) };
     if let Some(problem) = column.problem {
         return Err(format!("cannot be written: {problem}"));
     }

@@ -3,7 +3,7 @@
 //! Invariant: one transaction creates the new table, fills it from the old one and swaps it in.
 
 use super::names::column_names;
-use super::{BoundDdl, DdlStep, column, constraint, table_name, validation};
+use super::{BoundDdl, DdlStep, column, constraint, table_name, types, validation};
 use atoll_model::{
     Catalog, CatalogCommand, Column, Error, FragmentBounds, Fragmentation, NewColumn, NewFragmentation, NewIndex,
     NewTable, ROW_ID_COLUMN, Result, Table, choose_name,
@@ -29,6 +29,7 @@ pub(super) fn add_primary_key(
     let temporary = free_name("with_key");
     let mut new_table = copy_definition(catalog, table, &temporary)?;
     constraint::set_primary_key(&mut new_table, Some(name.unwrap_or_else(|| free_name("pkey"))), columns)?;
+    types::narrow_key(catalog, &mut new_table);
     let names = || column::visible(table).map(|column| column.name.as_str());
     let rows = build::select(names().map(build::column), build::table(table_name(&table.name)), None);
 

@@ -124,7 +124,8 @@ pub(super) fn assignable(b: &mut Binder<'_>, mut value: Expr, target: TypeId) ->
 
 /// Returns a cast that PostgreSQL lacks.
 pub(super) fn cast_method(b: &Binder<'_>, source: TypeId, target: TypeId) -> Option<CastMethod> {
-    (source == TypeId::XID8 && target == TypeId::INT8 && is_enabled(b)).then_some(CastMethod::ViaText)
+    let is_number = matches!(target, TypeId::INT4 | TypeId::INT8 | TypeId::NUMERIC | TypeId::FLOAT8);
+    (matches!(source, TypeId::OID | TypeId::XID8) && is_number && is_enabled(b)).then_some(CastMethod::ViaText)
 }
 
 /// Converts a parameter to `ty` after another use has given it a different type, as in `VALUES ($1, $1)`.

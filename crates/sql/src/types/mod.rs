@@ -9,6 +9,8 @@
 mod array;
 mod binary_format;
 mod bits;
+#[cfg(test)]
+mod column_tests;
 pub mod datetime;
 mod datum;
 pub mod float;

@@ -110,7 +110,8 @@ impl TypedBuilder {
             | SqlType::Uuid
             | SqlType::Json
             | SqlType::Jsonb
-            | SqlType::Inet => TypedBuilder::Text(StringBuilder::with_capacity(rows, rows * ESTIMATED_TEXT_BYTES)),
+            | SqlType::Inet
+            | SqlType::Exact(_) => TypedBuilder::Text(StringBuilder::with_capacity(rows, rows * ESTIMATED_TEXT_BYTES)),
             SqlType::Bytea => TypedBuilder::Bytea(BinaryBuilder::with_capacity(rows, rows * ESTIMATED_TEXT_BYTES)),
             SqlType::Date => TypedBuilder::Date(Date32Builder::with_capacity(rows)),
             SqlType::Time(_) => TypedBuilder::Time(Time64MicrosecondBuilder::with_capacity(rows)),

@@ -15,8 +15,8 @@ use arrow_array::types::{
 };
 use arrow_array::{Array, ArrayRef};
 use atoll_model::{
-    Column, ColumnId, ErrorKind, Fragmentation, Index, IndexId, ReadBalance, RelationId, Replication, Row, SqlType,
-    Table, UNCONSTRAINED_SCALE, Value, text,
+    Column, ColumnId, ErrorKind, ExactType, Fragmentation, Index, IndexId, ReadBalance, RelationId, Replication, Row,
+    SqlType, Table, UNCONSTRAINED_SCALE, Value, text,
 };
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -83,6 +83,12 @@ impl Generator<'_> {
         match self.below(8) {
             0 => SqlType::Array(Box::new(scalar)),
             1 => SqlType::Array(Box::new(SqlType::Array(Box::new(scalar)))),
+            2 => SqlType::Exact(match self.below(4) {
+                0 => ExactType::Numeric(None),
+                1 => ExactType::Interval,
+                2 => ExactType::Jsonb,
+                _ => ExactType::Array(Box::new(SqlType::Exact(ExactType::Numeric(None)))),
+            }),
             _ => scalar,
         }
     }
@@ -132,6 +138,17 @@ impl Generator<'_> {
                 0 => self.bytes(6),
                 _ => (0..self.below(5)).map(|_| [0, 1, 0xfe, 0xff][self.below(4)]).collect(),
             }),
+            SqlType::Exact(exact) => {
+                let texts: &[&str] = match exact {
+                    ExactType::Numeric(_) => {
+                        &["-Infinity", "-1.01", "-1", "0.00", "1e-60", "1.0", "1.00", "1e60", "NaN"]
+                    }
+                    ExactType::Interval => &["-1 day", "1 day", "24 hours", "30 days", "1 month", "3000000 hours"],
+                    ExactType::Jsonb => &["null", "1", "1.0", "\"\"", "[]", "[1]", "[1, []]", "{}", "{\"a\": 1}"],
+                    ExactType::Array(_) => &["{}", "{1}", "{1.0}", "{1,NULL}", "{1,2}", "{{1},{2}}", "[0:1]={1,2}"],
+                };
+                text::parse(ty, texts[self.below(texts.len())]).expect("the text should be valid for its type")
+            }
             SqlType::Date => Value::Date(self.integer(32) as i32),
             SqlType::Time(_) => Value::Time(self.integer(64).rem_euclid(86_400_000_000) as i64),
             SqlType::Timestamp(_) => Value::Timestamp(self.integer(64) as i64),
@@ -209,6 +226,7 @@ fn value_at(ty: &SqlType, array: &ArrayRef, position: usize) -> Value {
         | SqlType::Json
         | SqlType::Jsonb
         | SqlType::Inet => Value::Text(array.as_string::<i32>().value(position).into()),
+        SqlType::Exact(exact) => Value::exact(exact, array.as_string::<i32>().value(position).into()),
         SqlType::Bytea => Value::Bytea(array.as_binary::<i32>().value(position).into()),
         SqlType::Date => Value::Date(array.as_primitive::<Date32Type>().value(position)),
         SqlType::Time(_) => Value::Time(array.as_primitive::<Time64MicrosecondType>().value(position)),
@@ -321,9 +339,10 @@ fn check_corrupt_row(columns: &[(u16, SqlType)], stored: &[u8]) {
             (Ok(value), Ok(arrow)) => {
                 let from_arrow = value_at(ty, arrow.column(0), 0);
                 assert!(is_identical(&value, &from_arrow), "{ty}: {value:?} is {from_arrow:?} in Arrow");
-                // Any decoded value can be formatted as text and encoded as a key.
+                // Any decoded value can be formatted as text and encoded as a key, unless it is corrupt exact text.
                 text::to_text(ty, &value);
-                encode_value(ty, &value, true, &mut vec![]).expect("the value should match its type");
+                let key = encode_value(ty, &value, true, &mut vec![]);
+                assert!(key.is_ok() || matches!(ty, SqlType::Exact(_)), "{ty}: {value:?} has no key: {key:?}");
             }
             (Err(value), Err(arrow)) => {
                 assert_eq!((value.kind(), arrow.kind()), (ErrorKind::DataCorrupted, ErrorKind::DataCorrupted))

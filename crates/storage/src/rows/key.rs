@@ -3,12 +3,13 @@
 //! Invariants, for values `a` and `b` of one column type:
 //! - `encode(a) < encode(b)` if and only if `a` sorts before `b`. Text sorts bytewise, NaN sorts above all numbers, -0
 //!   equals 0, and NULL sorts last in nullable columns.
+//! - Equal values have the same encoding, even if they are written differently, as 1.0 and 1.00 are.
 //! - No encoding is a proper prefix of another.
 //!
 //! Concatenated columns therefore sort like tuples, and all keys with the same leading values form one contiguous byte
 //! range. Keys are never decoded, because rows store all their columns.
 
-use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
+use atoll_model::{Error, ErrorKind, ExactType, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
 use std::ops::Bound;
 
 /// Marker that precedes a non-NULL value in a nullable column.
@@ -56,9 +57,15 @@ pub fn encode_value(ty: &SqlType, value: &Value, nullable: bool, out: &mut Vec<u
             }
             out.push(END);
         }
+        (SqlType::Exact(exact), Value::Exact(v)) if is_same_kind(exact, v.ty()) => exact.append_key(v.text(), out)?,
         _ => return Err(mismatch(ty, value)),
     }
     Ok(())
+}
+
+/// Returns true if two exact types have the same text format, apart from modifiers and element types.
+pub(super) fn is_same_kind(a: &ExactType, b: &ExactType) -> bool {
+    std::mem::discriminant(a) == std::mem::discriminant(b)
 }
 
 fn mismatch(ty: &SqlType, value: &Value) -> Error {

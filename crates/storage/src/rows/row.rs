@@ -12,7 +12,7 @@
 //! Invariant: decoding arbitrary bytes returns a value or `DataCorrupted` and never panics. Property tests and fuzzing
 //! check this.
 
-use super::key::rescale_exact;
+use super::key::{is_same_kind, rescale_exact};
 use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value};
 
 const VERSION: u8 = 1;
@@ -133,6 +133,9 @@ fn encode_cell(ty: &SqlType, value: &Value, out: &mut Vec<u8>) -> Result<()> {
                     out[offset..offset + 4].copy_from_slice(&length.to_le_bytes());
                 }
             }
+        }
+        (SqlType::Exact(exact), Value::Exact(v)) if is_same_kind(exact, v.ty()) => {
+            out.extend_from_slice(v.text().as_bytes())
         }
         _ => return Err(mismatch(ty, value)),
     }
@@ -285,6 +288,7 @@ fn decode_cell(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
         | SqlType::Jsonb
         | SqlType::Inet
         | SqlType::Interval => Value::Text(utf8(bytes)?.to_string()),
+        SqlType::Exact(exact) => Value::exact(exact, utf8(bytes)?.to_string()),
         SqlType::Bytea => Value::Bytea(bytes.to_vec()),
         SqlType::Date => Value::Date(i32::from_le_bytes(fixed(bytes)?)),
         SqlType::Time(_) => Value::Time(i64::from_le_bytes(fixed(bytes)?)),

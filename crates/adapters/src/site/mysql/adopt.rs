@@ -101,8 +101,7 @@ fn column_drift(
 ) -> Option<Drift> {
     let column = &layout.table.columns[position];
     let mismatch = |reason: &str| Some(drift::column_mismatch(&column.name, reason));
-    let site_type = types::from_site_type(&site_column.declared);
-    if !site_type.is_some_and(|ty| types::is_compatible(&ty, &column.ty, !layout.adopted)) {
+    if !types::holds(&site_column.declared, &column.ty, !layout.adopted) {
         let actual_type = match site_column.declared.charset.as_str() {
             "" | "utf8mb4" => site_column.full_type.clone(),
             charset => format!("{} ({charset})", site_column.full_type),
@@ -198,7 +197,7 @@ pub(super) async fn misplaced(inner: &Arc<BranchInner>, layout: &Layout) -> Resu
         layout.column_list(&selected_positions),
         layout.relation
     );
-    let params = Params::from_values(values.iter().map(|(ty, value)| (ty, value)))?;
+    let params = layout.operands(values.iter().map(|(ty, value)| (ty, value)))?;
     let rows = inner.record_failure(conn.query(&sql, params).await)?;
     let Some(row) = rows.into_iter().next() else { return Ok(PlacementCheck::AllPlaced) };
     let count = column_u64(&row, 0);

@@ -21,11 +21,12 @@ use super::adopt::{self, ExistingColumn};
 use super::begin::MAX_METADATA_LOCK_TIMEOUT_SECONDS;
 use super::branch::BranchInner;
 use super::layout::{Layout, hexadecimal, literal, quote};
+use super::numeric::{self, is_exact_numeric};
 use super::site::SharedSite;
 use super::site_connection::SiteConnection;
 use super::types;
 use super::unique_violation;
-use super::values::column_string;
+use super::values::{column_string, encode};
 use crate::site::ddl_checks;
 use atoll_model::{Error, ErrorKind, FragmentId, Index, IndexId, Result, Table, text};
 use std::collections::HashMap;
@@ -260,6 +261,8 @@ fn add_column(layout: &Layout, position: usize, conn: &SiteConnection) -> Result
     let default = if column.missing.is_null() {
         String::new()
     } else {
+        // Reject a value that the site cannot store.
+        encode(&column.ty, &column.missing)?;
         let missing = text::to_text(&column.ty, &column.missing);
         let missing = match &column.missing {
             atoll_model::Value::Bool(v) => u8::from(*v).to_string(),
@@ -267,7 +270,8 @@ fn add_column(layout: &Layout, position: usize, conn: &SiteConnection) -> Result
             // Use the server's format: UTC without an offset.
             atoll_model::Value::TimestampTz(_) => literal(missing.trim_end_matches("+00")),
             atoll_model::Value::Text(v) => hex_text_expression(v),
-            atoll_model::Value::Array(_) => hex_text_expression(&missing),
+            _ if is_exact_numeric(&column.ty) => hex_text_expression(&numeric::encode(&missing)),
+            atoll_model::Value::Array(_) | atoll_model::Value::Exact(_) => hex_text_expression(&missing),
             _ => literal(&missing),
         };
         format!(" DEFAULT {missing}")
@@ -394,8 +398,7 @@ fn is_as_declared(site_columns: &HashMap<String, ExistingColumn>, layout: &Layou
     site_columns.len() == layout.table.columns.len()
         && layout.table.columns.iter().enumerate().all(|(position, column)| {
             site_columns.get(&layout.site_column_name(column)).is_some_and(|site_column| {
-                let site_type = types::from_site_type(&site_column.declared);
-                site_type.is_some_and(|site_type| types::is_compatible(&site_type, &column.ty, true))
+                types::holds(&site_column.declared, &column.ty, true)
                     && site_column.not_null == layout.key.contains(&position)
             })
         })

@@ -6,9 +6,9 @@
 
 use super::branch::{BranchInner, ScanMode};
 use super::layout::Layout;
-use super::values::{Params, column_string, column_u64};
+use super::values::{column_string, column_u64};
 use crate::site::predicate::Condition;
-use atoll_model::{Result, SqlType};
+use atoll_model::{ExactType, Result, SqlType};
 use atoll_ports::digest::{Digest, HASH_DIGITS};
 use atoll_ports::site::KeyRange;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(super) async fn range_digest(
         "SELECT COUNT(*), CAST(COALESCE(SUM(COALESCE({hash}, {sentinel})), 0) AS CHAR) FROM {}{condition}",
         layout.relation
     );
-    let params = Params::from_values(values.iter().map(|(ty, value)| (ty, value)))?;
+    let params = layout.operands(values.iter().map(|(ty, value)| (ty, value)))?;
     let rows = inner.record_failure(conn.query(&sql, params).await)?;
     let Some(row) = rows.first() else { return Ok(None) };
     let rows = column_u64(row, 0);
@@ -78,6 +78,9 @@ fn text_expression(ty: &SqlType, column: &str) -> Option<String> {
         SqlType::Char(_) => format!("TRIM(TRAILING ' ' FROM {utf8})"),
         SqlType::Uuid => format!("LOWER({utf8})"),
         SqlType::Bytea => format!("CONCAT('\\x', LOWER(HEX({column})))"),
+        // An exact numeric is stored in an encoded form.
+        SqlType::Exact(ExactType::Numeric(_)) => return None,
+        SqlType::Exact(_) => utf8,
         // The server's text form of a float is inexact. An array is stored as text, which has several equivalent forms.
         SqlType::Float4 | SqlType::Float8 | SqlType::Array(_) => return None,
     })

@@ -5,12 +5,14 @@
 //! the user's names. An adopted table, which existed before Atoll used it, keeps its names and is never altered or
 //! dropped.
 
+use super::numeric::is_exact_numeric;
 use super::types;
+use super::values::{self, Params};
 use crate::site::columns;
 use crate::site::index_columns;
-use crate::site::predicate::Dialect;
+use crate::site::predicate::{Dialect, Unstorable};
 use arrow_schema::SchemaRef;
-use atoll_model::{Column, Error, FragmentId, IndexId, Result, SqlType, Table};
+use atoll_model::{Column, Error, FragmentId, IndexId, Result, SqlType, Table, Value};
 use atoll_ports::site::Replica;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -124,8 +126,21 @@ impl Layout {
                 let (precision, scale) = limits.map_or((38, atoll_model::UNCONSTRAINED_SCALE), |(p, s)| (p, s));
                 format!("CAST(? AS DECIMAL({precision},{scale}))")
             }
+            ty if self.adopted && is_exact_numeric(ty) => {
+                format!("CAST(? AS DECIMAL(38,{}))", atoll_model::UNCONSTRAINED_SCALE)
+            }
             _ => "?".into(),
         }
+    }
+
+    /// Encodes values that are compared with columns of the given types.
+    pub(super) fn operands<'a>(&self, typed: impl Iterator<Item = (&'a SqlType, &'a Value)>) -> Result<Params> {
+        typed.map(|(ty, value)| values::encode_operand(ty, value, self.adopted)).collect()
+    }
+
+    /// Encodes values that are written to columns of the given types.
+    pub(super) fn stored_values<'a>(&self, typed: impl Iterator<Item = (&'a SqlType, &'a Value)>) -> Result<Params> {
+        typed.map(|(ty, value)| values::encode_stored(ty, value, self.adopted)).collect()
     }
 
     /// Returns a condition that each of the columns equals a parameter.
@@ -205,12 +220,19 @@ impl Dialect for Layout {
     }
 
     fn is_comparable(&self, position: usize) -> bool {
-        // A text column of an adopted table may have any collation.
-        !self.has_unknown_collation(position)
-            && !matches!(self.ty(position), SqlType::Json | SqlType::Jsonb | SqlType::Array(_))
+        match self.ty(position) {
+            ty @ SqlType::Exact(_) => self.adopted && is_exact_numeric(ty),
+            SqlType::Json | SqlType::Jsonb | SqlType::Array(_) => false,
+            // A text column of an adopted table may have any collation.
+            _ => !self.has_unknown_collation(position),
+        }
     }
 
     fn parameter(&self, position: usize, _: usize) -> String {
         self.placeholder(position)
+    }
+
+    fn unstorable(&self, position: usize, value: &Value) -> Option<Unstorable> {
+        values::unstorable(self.ty(position), value, self.adopted)
     }
 }

@@ -22,7 +22,7 @@ use super::read_set::{PriorRead, key_hash, row_hash};
 use super::site::integer_params;
 use super::site_connection::SiteConnection;
 use super::system::{INDEX_LOCK_ROWS, VALUE_LOCK_ROWS};
-use super::values::{Params, decode_row};
+use super::values::decode_row;
 use crate::site::{index_columns, locks};
 use atoll_model::{Error, ErrorKind, IndexId, Result, Row, SqlType, Value, hash_values};
 use atoll_ports::site::{Isolation, LockMode, LockWait, LockedRow};
@@ -118,7 +118,7 @@ async fn fetch_rows(
         layout.key_index_hint()
     );
     let types: Vec<&SqlType> = layout.key.iter().map(|position| layout.ty(*position)).collect();
-    let params = Params::from_values(keys.iter().flat_map(|key| types.iter().copied().zip(key)))?;
+    let params = layout.operands(keys.iter().flat_map(|key| types.iter().copied().zip(key)))?;
     let mut rows = HashMap::with_capacity(keys.len());
     for row in conn.query(&sql, params).await? {
         let row = decode_row(row, layout.types())?;
@@ -216,7 +216,7 @@ pub(super) async fn find_unique(
         layout.equality_condition(&positions),
         if inner.options.read_only { "" } else { lock_clause }
     );
-    let params = Params::from_values(positions.iter().map(|position| layout.ty(*position)).zip(values))?;
+    let params = layout.operands(positions.iter().map(|position| layout.ty(*position)).zip(values))?;
     let rows = inner.record_failure(conn.query(&sql, params).await)?;
     rows.into_iter().next().map(|row| decode_row(row, layout.types())).transpose()
 }

@@ -36,6 +36,7 @@ mod introspect;
 mod layout;
 mod lock;
 mod member;
+mod numeric;
 mod options;
 mod ownership_markers;
 mod query;

@@ -12,6 +12,7 @@
 //! * A decimal product with more digits than the server supports would be truncated, so it is rejected.
 //! * A `TINYINT(1)` in an adopted table may hold a value other than 0 or 1. That raises an out-of-range error, as it
 //!   does in a scan.
+//! * An exact numeric is stored as sortable text ([`numeric`]), so it can only be compared, counted and returned.
 //! * The server's type for a computed column may differ from Atoll's; see [`super::values::decode_computed`].
 //!
 //! The driver scans statements for named parameters and treats a backslash in a string as an escape. Strings that
@@ -21,8 +22,9 @@
 
 use super::connection::MAX_SORT_LENGTH;
 use super::layout::{Layout, hexadecimal, literal};
+use super::numeric::{self, is_exact_numeric};
 use super::types::{self, index_length_limit};
-use super::values::encode;
+use super::values::{encode, unstorable};
 use crate::site::columns;
 use crate::site::index_columns;
 use crate::site::predicate::has_more_digits;
@@ -205,6 +207,7 @@ impl Writer<'_> {
 
     /// Returns true if the server uses the entire value for sorting and grouping.
     fn sorts_by_entire_value(&self, expr: &SiteExpr) -> Result<bool> {
+        check_not_encoded(expr)?;
         Ok(self.max_sort_key_bytes(expr)?.is_some_and(|bytes| bytes <= MAX_SORT_LENGTH))
     }
 
@@ -235,6 +238,10 @@ impl SqlWriter for Writer<'_> {
         let column_sql = self.qualified_column(source, position)?;
         let layout = self.layout(source)?;
         Ok(match layout.ty(position) {
+            ty if is_exact_numeric(ty) && !layout.adopted => match index_length_limit(&layout.table, position)? {
+                Some(_) => column_sql,
+                None => format!("TRIM(TRAILING '{}' FROM {column_sql})", numeric::LONG_PADDING),
+            },
             ty if !supports_expressions(ty) => return not_pushable(format!("an expression on type {ty}")),
             // Force an overflow error for any value other than 0 or 1.
             SqlType::Bool if layout.adopted => {
@@ -252,11 +259,15 @@ impl SqlWriter for Writer<'_> {
     }
 
     fn constant(&self, ty: &SqlType, value: &Value) -> Result<String> {
-        if !supports_expressions(ty) {
+        if !supports_expressions(ty) && !is_exact_numeric(ty) {
             return not_pushable(format!("a constant of type {ty}"));
         }
         Ok(match value {
             Value::Null => "NULL".into(),
+            Value::Exact(number) => literal(&numeric::sort_key(number.text())),
+            _ if is_exact_numeric(ty) || unstorable(ty, value, false).is_some() => {
+                return not_pushable(format!("this constant of type {ty}"));
+            }
             Value::Bool(b) => b.to_string(),
             Value::Int2(n) => n.to_string(),
             Value::Int4(n) => n.to_string(),
@@ -279,6 +290,7 @@ impl SqlWriter for Writer<'_> {
     }
 
     fn check_equality(&self, left: &SiteExpr, right: &SiteExpr) -> Result<()> {
+        check_same_encoding(left, right)?;
         match (left, right) {
             (SiteExpr::Column { ty, .. }, SiteExpr::Value(_, value))
             | (SiteExpr::Value(_, value), SiteExpr::Column { ty, .. })
@@ -291,6 +303,7 @@ impl SqlWriter for Writer<'_> {
     }
 
     fn compare(&self, operator: Comparison, left: &SiteExpr, right: &SiteExpr) -> Result<String> {
+        check_same_encoding(left, right)?;
         if operator == Comparison::Equal {
             self.check_equality(left, right)?;
         }
@@ -326,6 +339,7 @@ impl SqlWriter for Writer<'_> {
     }
 
     fn widen(&self, value: &SiteExpr, ty: &SqlType) -> Result<String> {
+        check_not_encoded(value)?;
         let sql = self.expr(value)?;
         Ok(match ty {
             SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => sql,
@@ -345,6 +359,9 @@ impl SqlWriter for Writer<'_> {
         // Select-list aliases are not visible inside an aggregate.
         let inner = Writer { keys: vec![], use_aliases: false, ..*self };
         let Some(argument) = argument else { return Ok("count(*)".into()) };
+        if !matches!(function, Aggregate::Count) {
+            check_not_encoded(argument)?;
+        }
         Ok(match function {
             Aggregate::Count if distinct => format!("count(DISTINCT {})", inner.group_key(argument)?),
             Aggregate::Count => format!("count({})", inner.null_test_operand(argument)?),
@@ -359,6 +376,7 @@ impl SqlWriter for Writer<'_> {
         if let SiteExpr::Column { source, position, .. } = &output.expr {
             return self.qualified_column(*source, *position);
         }
+        check_not_encoded(&output.expr)?;
         let sql = self.expr(&output.expr)?;
         Ok(match output.ty {
             SqlType::Date => format!("CAST({sql} AS DATE)"),
@@ -428,8 +446,25 @@ fn alternatives(expr: &SiteExpr) -> Vec<&SiteExpr> {
 fn supports_expressions(ty: &SqlType) -> bool {
     !matches!(
         ty,
-        SqlType::Char(_) | SqlType::Json | SqlType::Jsonb | SqlType::Array(_) | SqlType::Interval | SqlType::Inet
+        SqlType::Char(_)
+            | SqlType::Json
+            | SqlType::Jsonb
+            | SqlType::Array(_)
+            | SqlType::Interval
+            | SqlType::Inet
+            | SqlType::Exact(_)
     )
+}
+
+fn check_not_encoded(expr: &SiteExpr) -> Result<()> {
+    if is_exact_numeric(&expr.ty()) { not_pushable("computing with an exact numeric") } else { Ok(()) }
+}
+
+fn check_same_encoding(left: &SiteExpr, right: &SiteExpr) -> Result<()> {
+    if is_exact_numeric(&left.ty()) == is_exact_numeric(&right.ty()) {
+        return Ok(());
+    }
+    not_pushable("comparing an exact numeric with another type")
 }
 
 /// Returns true if the text can be written as a quoted literal.

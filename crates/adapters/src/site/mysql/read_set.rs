@@ -14,6 +14,7 @@
 use super::site_connection::SiteConnection;
 use atoll_model::{Row, Value, hash_values};
 use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 /// The maximum number of rows recorded for one statement.
@@ -44,9 +45,18 @@ pub(super) enum PriorRead {
     Unknown,
 }
 
-/// Returns the hash under which a row's values are recorded.
+/// Returns the hash under which a row's values are recorded. It distinguishes equal values with different texts, such as
+/// `1.0` and `1.00`.
 pub(super) fn row_hash(row: &Row) -> u64 {
-    hash_values(&row.iter().collect::<Vec<_>>())
+    let (mut hasher, mut others) = (DefaultHasher::new(), Vec::with_capacity(row.len()));
+    for (position, value) in row.iter().enumerate() {
+        match value {
+            Value::Exact(exact) => (position, exact.text()).hash(&mut hasher),
+            other => others.push(other),
+        }
+    }
+    hash_values(&others).hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Returns the hash of a fragment id and a key.

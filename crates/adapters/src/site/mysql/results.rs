@@ -23,7 +23,7 @@ use super::site_connection::{RowSink, SiteConnection, WaitQueue};
 use super::values::{Params, column_u64, decode, decode_computed};
 use crate::site::columns::{self, Batch};
 use arrow_array::RecordBatch;
-use atoll_model::{Error, ErrorKind, Result, Row, hash_values};
+use atoll_model::{Error, ErrorKind, Result, Row};
 use atoll_ports::session::BatchStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
@@ -109,7 +109,7 @@ async fn read_all(conn: &SiteConnection, statement: &Statement, clause: &str) ->
         if bytes > MAX_BUFFERED_BYTES {
             return Err(buffer_limit_error(accumulator.layout()));
         }
-        result.row_hashes.push(hash_values(&row.iter().collect::<Vec<_>>()));
+        result.row_hashes.push(row_hash(&row));
         result.batches.extend(accumulator.push(&row)?);
         Ok(())
     })

@@ -52,7 +52,7 @@ pub(super) async fn get(inner: &Arc<BranchInner>, layout: &Layout, key: &[Value]
     let (conn, scan_mode) = inner.transaction_for_read(&[layout]).await?;
     let sql =
         format!("SELECT {} FROM {} WHERE {}", layout.columns, layout.relation, layout.equality_condition(&layout.key));
-    let params = || Params::from_values(layout.key.iter().map(|position| layout.ty(*position)).zip(key));
+    let params = || layout.operands(layout.key.iter().map(|position| layout.ty(*position)).zip(key));
     let rows = inner.record_failure(conn.query(&sql, params()?).await)?;
     if inner.locks_reads() {
         let locked =
@@ -177,7 +177,7 @@ impl Plan {
             order_by.collect::<Vec<_>>().join(", "),
             request.limit.map(|n| format!(" LIMIT {n}")).unwrap_or_default()
         );
-        Ok((format!("{sql} {clause}"), Params::from_values(values.iter().map(|(ty, value)| (ty, value)))?))
+        Ok((format!("{sql} {clause}"), layout.operands(values.iter().map(|(ty, value)| (ty, value)))?))
     }
 
     fn count_sql(&self, clause: &str) -> Result<(String, Params)> {
@@ -187,7 +187,7 @@ impl Plan {
             None => format!("SELECT COUNT(*) FROM {relation}{condition} {clause}"),
             Some(n) => format!("SELECT COUNT(*) FROM (SELECT 1 FROM {relation}{condition} LIMIT {n} {clause}) t"),
         };
-        Ok((sql, Params::from_values(values.iter().map(|(ty, value)| (ty, value)))?))
+        Ok((sql, self.layout.operands(values.iter().map(|(ty, value)| (ty, value)))?))
     }
 }
 

@@ -3,8 +3,9 @@
 //! Invariant: any value that a column can hold is read back unchanged, and values sort as they do elsewhere in Atoll.
 
 use super::connection::Flavor;
+use super::numeric::{self, is_exact_numeric};
 use crate::site::index_columns;
-use atoll_model::{Column, Error, MAX_SECOND_DIGITS, Result, SqlType, Table};
+use atoll_model::{Column, Error, ExactType, MAX_SECOND_DIGITS, Result, SqlType, Table};
 
 /// The maximum size of an InnoDB index key in bytes, with the DYNAMIC row format.
 const MAX_INDEX_KEY_BYTES: usize = 3072;
@@ -24,17 +25,15 @@ const MAX_SCALE: i8 = 30;
 
 /// Returns true if the type has variable length, so that some values may not fit in an index.
 fn is_variable_length(ty: &SqlType) -> bool {
-    matches!(
-        ty,
-        SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Bytea | SqlType::Json | SqlType::Jsonb
-    )
+    is_text(ty) || *ty == SqlType::Bytea
 }
 
 /// Returns the maximum length of each variable-length column of an index, in characters (bytes for `bytea`).
 fn length_per_column(table: &Table, positions: &[usize]) -> usize {
-    let varying: Vec<&SqlType> =
-        positions.iter().map(|position| &table.columns[*position].ty).filter(|ty| is_variable_length(ty)).collect();
-    let fixed = (positions.len() - varying.len()) * FIXED_COLUMN_BYTES;
+    let (varying, fixed): (Vec<&SqlType>, Vec<&SqlType>) =
+        positions.iter().map(|position| &table.columns[*position].ty).partition(|ty| is_variable_length(ty));
+    let fixed: usize =
+        fixed.iter().map(|ty| if is_exact_numeric(ty) { numeric::INDEXED_LENGTH } else { FIXED_COLUMN_BYTES }).sum();
     let bytes_per_length_unit: usize =
         varying.iter().map(|ty| if **ty == SqlType::Bytea { 1 } else { MAX_CHARACTER_BYTES }).sum();
     MAX_INDEX_KEY_BYTES.saturating_sub(fixed) / bytes_per_length_unit.max(1)
@@ -54,7 +53,7 @@ pub(super) fn index_length_limit(table: &Table, position: usize) -> Result<Optio
 /// Returns the site's column type, including the collation, for the column at a position.
 pub(super) fn site_column_type(table: &Table, position: usize, flavor: Flavor) -> Result<String> {
     let column = &table.columns[position];
-    let length_limit = if is_variable_length(&column.ty) || matches!(column.ty, SqlType::Array(_)) {
+    let length_limit = if is_variable_length(&column.ty) || matches!(column.ty, SqlType::Array(_) | SqlType::Exact(_)) {
         index_length_limit(table, position)?
     } else {
         None
@@ -88,11 +87,26 @@ pub(super) fn site_column_type(table: &Table, position: usize, flavor: Flavor) -
         }
         (SqlType::Uuid, _) => "CHAR(36) CHARACTER SET ascii COLLATE ascii_bin".into(),
         (SqlType::Inet, _) => "VARCHAR(43) CHARACTER SET ascii COLLATE ascii_bin".into(),
-        (SqlType::Interval, _) => "VARCHAR(100) CHARACTER SET ascii COLLATE ascii_bin".into(),
+        (SqlType::Exact(ExactType::Numeric(_)), None) => "LONGTEXT CHARACTER SET ascii COLLATE ascii_bin".into(),
+        (SqlType::Exact(ExactType::Numeric(_)), Some(_)) => {
+            format!("VARCHAR({}) CHARACTER SET ascii COLLATE ascii_bin", numeric::INDEXED_LENGTH)
+        }
+        // Replicas are compared in key order. Other indexes on `jsonb` are only used for equality.
+        (SqlType::Exact(ExactType::Jsonb), _) if table.key.contains(&column.id) => {
+            let reason = "MySQL sites store jsonb as text, which sorts differently from this primary key.";
+            return unsupported_column(column, reason);
+        }
+        (SqlType::Exact(ExactType::Interval), Some(_)) => {
+            let reason = "MySQL sites store intervals as text, so an interval cannot be part of a key or an index.";
+            return unsupported_column(column, reason);
+        }
+        (SqlType::Interval | SqlType::Exact(ExactType::Interval), _) => {
+            "VARCHAR(100) CHARACTER SET ascii COLLATE ascii_bin".into()
+        }
         (SqlType::Array(item), _) if matches!(**item, SqlType::Array(_)) => {
             return unsupported_column(column, "Nested arrays cannot be stored.");
         }
-        (SqlType::Array(_), Some(_)) => {
+        (SqlType::Array(_) | SqlType::Exact(ExactType::Array(_)), Some(_)) => {
             return unsupported_column(
                 column,
                 "MySQL sites store arrays as text, which sorts differently, so an array cannot be part of a key or an index.",
@@ -113,7 +127,15 @@ fn unsupported_column<T>(column: &Column, reason: &str) -> Result<T> {
 
 /// Returns true if values of the type are ordered by a collation.
 pub(super) fn is_text(ty: &SqlType) -> bool {
-    matches!(ty, SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json | SqlType::Jsonb)
+    matches!(
+        ty,
+        SqlType::Text
+            | SqlType::Varchar(_)
+            | SqlType::Char(_)
+            | SqlType::Json
+            | SqlType::Jsonb
+            | SqlType::Exact(ExactType::Jsonb)
+    )
 }
 
 /// A column's type as the server's catalog describes it.
@@ -168,11 +190,25 @@ pub(super) fn from_site_type(column: &DeclaredType) -> Option<SqlType> {
     })
 }
 
+/// Like [`is_compatible`], for a declared type. In Atoll's own tables, the character set tells encoded numbers from text.
+pub(super) fn holds(site: &DeclaredType, table: &SqlType, is_created_by_atoll: bool) -> bool {
+    let needs_ascii =
+        is_exact_numeric(table) || matches!(table.base(), SqlType::Uuid | SqlType::Inet | SqlType::Interval);
+    (!is_created_by_atoll || needs_ascii == (site.charset == "ascii"))
+        && from_site_type(site).is_some_and(|site| is_compatible(&site, table, is_created_by_atoll))
+}
+
 /// Returns true if a column of type `site` holds exactly the values of type `table`. `is_created_by_atoll` is false for
 /// a column of an adopted table (one that already existed at the site).
-pub(super) fn is_compatible(site: &SqlType, table: &SqlType, is_created_by_atoll: bool) -> bool {
+fn is_compatible(site: &SqlType, table: &SqlType, is_created_by_atoll: bool) -> bool {
     let scale = atoll_model::UNCONSTRAINED_SCALE;
     match (site, table) {
+        (site, SqlType::Exact(ExactType::Numeric(limits))) => match site {
+            SqlType::Text => is_created_by_atoll,
+            SqlType::Varchar(Some(length)) => is_created_by_atoll && *length as usize == numeric::INDEXED_LENGTH,
+            _ => !is_created_by_atoll && limits.is_none() && *site == SqlType::Numeric(Some((38, scale))),
+        },
+        (site, SqlType::Exact(_)) => is_compatible(site, &table.base(), is_created_by_atoll),
         (site, table) if site.has_same_values_as(table) => true,
         (SqlType::Text, SqlType::Varchar(None) | SqlType::Json) => true,
         (SqlType::Numeric(Some((38, s))), SqlType::Numeric(None)) => *s == scale,

@@ -110,7 +110,7 @@ async fn find_duplicate(
             conn.flavor.share_lock_clause()
         );
         let params =
-            Params::from_values(chunk.iter().flat_map(|values| types.iter().copied().zip(values.iter().copied())))?;
+            layout.operands(chunk.iter().flat_map(|values| types.iter().copied().zip(values.iter().copied())))?;
         if let Some(row) = conn.query(&sql, params).await?.into_iter().next() {
             return Ok(Some(format_key(layout, &positions, &decode_row(row, types.iter().copied())?)));
         }

@@ -3,8 +3,10 @@
 //! Invariant: a value that is written with [`encode`] and read with [`decode`] is unchanged. A value that the site's
 //! column or Atoll's type cannot represent is an error; it is never rounded or truncated.
 
+use super::numeric::{self, is_exact_numeric};
+use crate::site::predicate::Unstorable;
 use atoll_model::text::{civil_from_days, days_from_civil};
-use atoll_model::{Error, ErrorKind, Result, Row, SqlType, UNCONSTRAINED_SCALE, Value, Zone, text};
+use atoll_model::{Error, ErrorKind, ExactType, Result, Row, SqlType, UNCONSTRAINED_SCALE, Value, Zone, text};
 use mysql_async::Value as Wire;
 
 const DAY: i64 = 86_400_000_000;
@@ -25,9 +27,10 @@ impl Params {
         Params::default()
     }
 
-    /// Encodes typed values as parameters.
-    pub(super) fn from_values<'a>(values: impl IntoIterator<Item = (&'a SqlType, &'a Value)>) -> Result<Self> {
-        values.into_iter().map(|(ty, value)| encode(ty, value)).collect::<Result<_>>().map(Params)
+    /// Appends further parameters.
+    pub(super) fn followed_by(mut self, rest: Params) -> Self {
+        self.0.extend(rest.0);
+        self
     }
 
     /// Returns an upper bound on the parameters' wire size in bytes.
@@ -51,7 +54,39 @@ impl FromIterator<Wire> for Params {
     }
 }
 
-/// Encodes a value for the site.
+/// Locates a value that the site's column cannot hold. `is_adopted` is true for a column of an adopted table.
+pub(super) fn unstorable(ty: &SqlType, value: &Value, is_adopted: bool) -> Option<Unstorable> {
+    let days = match value {
+        Value::Exact(number) if is_adopted && is_exact_numeric(ty) => return numeric::outside_decimal(number.text()),
+        Value::Date(days) => i64::from(*days),
+        Value::Timestamp(micros) | Value::TimestampTz(micros) => micros.div_euclid(DAY),
+        _ => return None,
+    };
+    match civil_from_days(days).0 {
+        ..=0 => Some(Unstorable::BelowAll),
+        1..=9999 => None,
+        _ => Some(Unstorable::AboveAll),
+    }
+}
+
+/// Encodes a value that is compared with a column. An [`unstorable`] value becomes NULL, which equals nothing.
+pub(super) fn encode_operand(ty: &SqlType, value: &Value, is_adopted: bool) -> Result<Wire> {
+    match value {
+        _ if unstorable(ty, value, is_adopted).is_some() => Ok(Wire::NULL),
+        Value::Exact(number) if !is_adopted && is_exact_numeric(ty) => Ok(numeric::sort_key(number.text()).into()),
+        _ => encode_stored(ty, value, is_adopted),
+    }
+}
+
+/// Encodes a value that is written to a column.
+pub(super) fn encode_stored(ty: &SqlType, value: &Value, is_adopted: bool) -> Result<Wire> {
+    match value {
+        Value::Exact(number) if is_adopted && is_exact_numeric(ty) => Ok(numeric::decimal(number.text())?.into()),
+        _ => encode(ty, value),
+    }
+}
+
+/// Encodes a value for a column that Atoll has created.
 pub(super) fn encode(ty: &SqlType, value: &Value) -> Result<Wire> {
     Ok(match (ty, value) {
         (_, Value::Null) => Wire::NULL,
@@ -67,6 +102,8 @@ pub(super) fn encode(ty: &SqlType, value: &Value) -> Result<Wire> {
         (SqlType::Numeric(_), Value::Numeric(..)) | (SqlType::Array(_), Value::Array(_)) => {
             Wire::Bytes(text::to_text(ty, value).into_bytes())
         }
+        (SqlType::Exact(ExactType::Numeric(_)), Value::Exact(v)) => numeric::encode(v.text()).into(),
+        (SqlType::Exact(_), Value::Exact(v)) => v.text().into(),
         (ty, Value::Text(v)) if ty.has_text_values() => Wire::Bytes(v.as_bytes().to_vec()),
         (SqlType::Bytea, Value::Bytea(v)) => Wire::Bytes(v.clone()),
         (SqlType::Date, Value::Date(days)) => encode_datetime(i64::from(*days), 0)?,
@@ -119,6 +156,10 @@ pub(super) fn decode(ty: &SqlType, wire: Wire) -> Result<Value> {
             debug_assert_eq!(scale, limits.map_or(UNCONSTRAINED_SCALE, |(_, s)| s));
             Value::Numeric(unscaled, scale)
         }
+        (SqlType::Exact(exact @ ExactType::Numeric(_)), Wire::Bytes(bytes)) => {
+            Value::exact(exact, numeric::decode(&utf8_string(bytes)?)?)
+        }
+        (SqlType::Exact(exact), Wire::Bytes(bytes)) => Value::exact(exact, utf8_string(bytes)?),
         (SqlType::Char(_), Wire::Bytes(bytes)) => {
             let mut text = utf8_string(bytes)?;
             text.truncate(text.trim_end_matches(' ').len());

@@ -10,13 +10,14 @@
 use super::branch::BranchInner;
 use super::layout::Layout;
 use super::lock;
+use super::numeric::{is_exact_numeric, without_trailing_zeros};
 use super::read_set::{key_hash, row_hash};
 use super::site_connection::SiteConnection;
 use super::unique_violation;
-use super::values::Params;
 use crate::site::changes::{ChunkLimits, GroupedChanges, check_affected_rows, row_size};
 use atoll_model::{Result, Row, SqlType, Value};
 use atoll_ports::site::RowChange;
+use std::borrow::Cow;
 
 /// The size limits of one statement.
 const LIMITS: ChunkLimits = ChunkLimits { rows: 500, bytes: 4 << 20 };
@@ -87,9 +88,20 @@ fn record_own_writes(inner: &BranchInner, layout: &Layout, changes: &[RowChange]
     }
     for change in changes {
         if let RowChange::Insert(new) | RowChange::Update { new, .. } = change {
-            read_set.record_current(key(new), Some(row_hash(new)));
+            read_set.record_current(key(new), Some(row_hash(&as_read_back(layout, new))));
         }
     }
+}
+
+/// Returns a written row as it will be read. An adopted table does not keep the scales of exact numerics.
+fn as_read_back<'a>(layout: &Layout, row: &'a Row) -> Cow<'a, Row> {
+    let mut stored = Cow::Borrowed(row);
+    for (position, ty) in layout.types().enumerate().filter(|(_, ty)| layout.adopted && is_exact_numeric(ty)) {
+        if let (SqlType::Exact(exact), Value::Exact(number)) = (ty, &row[position]) {
+            stored.to_mut()[position] = Value::exact(exact, without_trailing_zeros(number.text()).to_owned());
+        }
+    }
+    stored
 }
 
 /// Returns the types and values of the columns at the given positions.
@@ -112,7 +124,7 @@ async fn delete(conn: &SiteConnection, layout: &Layout, rows: &[&Row]) -> Result
             layout.key_list_condition(rows.len())
         ),
     };
-    let params = Params::from_values(rows.iter().flat_map(|row| typed_values(layout, &layout.key, row)))?;
+    let params = layout.operands(rows.iter().flat_map(|row| typed_values(layout, &layout.key, row)))?;
     check_affected_rows(&layout.table, conn.execute_dml(&sql, params).await?, rows.len())
 }
 
@@ -131,11 +143,9 @@ async fn update(conn: &SiteConnection, layout: &Layout, old: &Row, new: &Row) ->
         assignments.join(", "),
         layout.equality_condition(&layout.key)
     );
-    let params = Params::from_values(typed_values(layout, &changed_positions, new).chain(typed_values(
-        layout,
-        &layout.key,
-        old,
-    )))?;
+    let params = layout
+        .stored_values(typed_values(layout, &changed_positions, new))?
+        .followed_by(layout.operands(typed_values(layout, &layout.key, old))?);
     check_affected_rows(&layout.table, conn.execute_dml(&sql, params).await?, 1)
 }
 
@@ -143,6 +153,6 @@ async fn insert(conn: &SiteConnection, layout: &Layout, rows: &[&Row]) -> Result
     let row = format!("({})", vec!["?"; layout.table.columns.len()].join(", "));
     let sql =
         format!("INSERT INTO {} ({}) VALUES {}", layout.relation, layout.columns, vec![row; rows.len()].join(", "));
-    let params = Params::from_values(rows.iter().flat_map(|row| layout.types().zip(row.iter())))?;
+    let params = layout.stored_values(rows.iter().flat_map(|row| layout.types().zip(row.iter())))?;
     check_affected_rows(&layout.table, conn.execute_dml(&sql, params).await?, rows.len())
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a column's Arrow type is [`SqlType::arrow`] of its SQL type.
 
-use super::{numeric, values};
+use super::{exact, numeric, values};
 use crate::site::columns::{Batch, ColumnBuilder};
 use atoll_model::{Error, Result, SqlType, text};
 
@@ -36,6 +36,7 @@ fn push(column: &mut ColumnBuilder, value: Option<&[u8]>) -> Result<()> {
         ColumnBuilder::Float8(b) => append!(b, |v| values::fixed_bytes(v).map(f64::from_be_bytes)),
         ColumnBuilder::Numeric(b, scale) => append!(b, |v| numeric::decode(v, *scale)),
         ColumnBuilder::Text(b, SqlType::Inet) => append!(b, values::decode_inet),
+        ColumnBuilder::Text(b, SqlType::Exact(ty)) => append!(b, |v| exact::decode(ty, v)),
         ColumnBuilder::Text(b, ty) => append!(b, |v| values::decode_text(ty, v)),
         ColumnBuilder::Uuid(b) => append!(b, |v| values::fixed_bytes(v).map(text::uuid_text)),
         ColumnBuilder::Bytea(b) => append!(b, Ok::<&[u8], Error>),

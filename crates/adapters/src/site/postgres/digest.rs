@@ -10,7 +10,7 @@ use super::branch::BranchInner;
 use super::layout::Layout;
 use super::predicate::{parameters, with_pg_types};
 use crate::site::predicate::Condition;
-use atoll_model::{Error, Result, SqlType};
+use atoll_model::{Error, ExactType, Result, SqlType};
 use atoll_ports::digest::{Digest, HASH_DIGITS};
 use atoll_ports::site::KeyRange;
 use std::sync::Arc;
@@ -68,12 +68,13 @@ fn text_expression(ty: &SqlType, column: &str) -> Option<String> {
         SqlType::Numeric(None) => Some(format!("trim_scale({column})::text")),
         // Adding zero turns negative zero into zero.
         SqlType::Float4 | SqlType::Float8 => Some(format!("({column} + 0::{ty})::text")),
-        SqlType::Array(item) => match **item {
+        SqlType::Array(item) | SqlType::Exact(ExactType::Array(item)) => match **item {
+            SqlType::Exact(ExactType::Interval) => None,
             SqlType::Numeric(None) | SqlType::Float4 | SqlType::Float8 | SqlType::Inet | SqlType::Interval => None,
             _ => Some(format!("{column}::text")),
         },
         // The server appends the netmask length to a host address, and equal intervals can have different text.
-        SqlType::Inet | SqlType::Interval => None,
+        SqlType::Inet | SqlType::Interval | SqlType::Exact(ExactType::Interval) => None,
         // The cast removes the padding of `char(n)`.
         _ => Some(format!("{column}::text")),
     }

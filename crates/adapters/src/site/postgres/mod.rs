@@ -26,6 +26,7 @@ mod connection;
 mod define;
 mod digest;
 mod error;
+mod exact;
 mod introspect;
 mod last_write;
 mod layout;

@@ -6,8 +6,8 @@
 use atoll_model::{Error, ErrorKind, Result};
 use bytes::{BufMut, BytesMut};
 
-const NEGATIVE: u16 = 0x4000;
-const POSITIVE: u16 = 0;
+pub(super) const NEGATIVE: u16 = 0x4000;
+pub(super) const POSITIVE: u16 = 0;
 /// The number of decimal digits in a group.
 const DIGITS_PER_GROUP: i32 = 4;
 const BASE: i128 = 10_000;

@@ -19,7 +19,7 @@ impl Dialect for Layout {
     }
 
     fn is_comparable(&self, position: usize) -> bool {
-        !matches!(self.ty(position), SqlType::Json | SqlType::Jsonb | SqlType::Array(_))
+        !matches!(self.ty(position).base(), SqlType::Json | SqlType::Jsonb | SqlType::Array(_))
     }
 
     fn parameter(&self, _: usize, number: usize) -> String {

@@ -106,7 +106,9 @@ impl SqlWriter for Writer {
             Value::Null => format!("NULL::{ty}"),
             Value::Bool(b) => b.to_string(),
             Value::Int4(n) if *n >= 0 => n.to_string(),
-            value if matches!(ty, SqlType::Numeric(_)) => format!("{}::numeric", literal(&text::to_text(ty, value))),
+            value if matches!(ty.base(), SqlType::Numeric(_)) => {
+                format!("{}::numeric", literal(&text::to_text(ty, value)))
+            }
             // Omit the type's fractional second precision, which would round the value.
             value => format!("{}::{}", literal(&text::to_text(ty, value)), ty.without_second_digits()),
         })
@@ -129,7 +131,7 @@ impl SqlWriter for Writer {
     }
 
     fn widen(&self, value: &SiteExpr, ty: &SqlType) -> Result<String> {
-        Ok(match ty {
+        Ok(match ty.base() {
             SqlType::Numeric(_) => format!("({})::numeric", self.expr(value)?),
             ty => format!("({})::{ty}", self.expr(value)?),
         })
@@ -159,7 +161,7 @@ impl SqlWriter for Writer {
         Ok(match &output.expr {
             SiteExpr::Column { .. } => sql,
             // The required scale is applied when the value is decoded.
-            _ if matches!(output.ty, SqlType::Numeric(_)) => format!("({sql})::numeric"),
+            _ if matches!(output.ty.base(), SqlType::Numeric(_)) => format!("({sql})::numeric"),
             _ => format!("({sql})::{}", output.ty.without_second_digits()),
         })
     }

@@ -3,9 +3,9 @@
 //! Invariant: any value that a column can hold is read back unchanged, and text sorts by bytes, as it does elsewhere in
 //! Atoll.
 
-use atoll_model::{Column, Error, Result, SqlType};
+use atoll_model::{Column, Error, ExactType, Result, SqlType};
 
-/// The maximum precision of a `numeric` in Atoll.
+/// The maximum precision of [`SqlType::Numeric`].
 const MAX_PRECISION: i32 = 38;
 
 /// The offset that PostgreSQL adds to a length in a type modifier (`VARHDRSZ`).
@@ -33,18 +33,23 @@ pub(super) fn site_column_type(column: &Column) -> Result<String> {
 pub(super) fn is_text(ty: &SqlType) -> bool {
     match ty {
         SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) => true,
-        SqlType::Array(item) => is_text(item),
+        SqlType::Array(item) | SqlType::Exact(ExactType::Array(item)) => is_text(item),
         _ => false,
     }
+}
+
+pub(super) fn is_array(ty: &SqlType) -> bool {
+    matches!(ty, SqlType::Array(_) | SqlType::Exact(ExactType::Array(_)))
 }
 
 /// Returns the cast, if any, that an element from `unnest` needs to get the given type. Array values are sent as text.
 pub(super) fn unnest_cast(ty: &SqlType) -> String {
     // A lookup value may have more fractional second digits than the column.
-    if matches!(ty, SqlType::Array(_)) { format!("::{}", ty.without_second_digits()) } else { String::new() }
+    if is_array(ty) { format!("::{}", ty.without_second_digits()) } else { String::new() }
 }
 
-/// Maps a site's type OID and modifier to an Atoll type. Returns `None` if Atoll cannot represent its values.
+/// Maps a site's type OID and modifier to an Atoll type. Returns `None` if Atoll cannot represent its values. The
+/// type is exact only if no other type has its modifier.
 pub(super) fn from_site_type(oid: u32, modifier: i32) -> Option<SqlType> {
     let type_modifier = (modifier >= MODIFIER_HEADER).then_some(modifier - MODIFIER_HEADER);
     let digits = u8::try_from(modifier).ok();
@@ -57,7 +62,8 @@ pub(super) fn from_site_type(oid: u32, modifier: i32) -> Option<SqlType> {
             Some(packed) => {
                 let (precision, scale) = (packed >> 16 & 0xffff, (packed & 0x7ff ^ 1024) - 1024);
                 if precision > MAX_PRECISION || !(0..=precision).contains(&scale) {
-                    return None;
+                    let limits = (u16::try_from(precision).ok()?, i16::try_from(scale).ok()?);
+                    return Some(SqlType::Exact(ExactType::Numeric(Some(limits))));
                 }
                 SqlType::Numeric(Some((u8::try_from(precision).ok()?, i8::try_from(scale).ok()?)))
             }
@@ -66,7 +72,10 @@ pub(super) fn from_site_type(oid: u32, modifier: i32) -> Option<SqlType> {
         SqlType::Timestamp(_) => SqlType::Timestamp(digits),
         SqlType::TimestampTz(_) => SqlType::TimestampTz(digits),
         // An array's modifier applies to its elements.
-        SqlType::Array(item) => SqlType::Array(Box::new(from_site_type(item.pg_oid(), modifier)?)),
+        SqlType::Array(item) => match from_site_type(item.pg_oid(), modifier)? {
+            item if item.is_exact() => SqlType::Exact(ExactType::Array(Box::new(item))),
+            item => SqlType::Array(Box::new(item)),
+        },
         other => other,
     })
 }
@@ -75,7 +84,7 @@ pub(super) fn from_site_type(oid: u32, modifier: i32) -> Option<SqlType> {
 /// match or both be text of unlimited length.
 pub(super) fn is_compatible(site: &SqlType, table: &SqlType) -> bool {
     let is_unlimited_text = |ty: &SqlType| matches!(ty, SqlType::Text | SqlType::Varchar(None));
-    site.has_same_values_as(table) || (is_unlimited_text(site) && is_unlimited_text(table))
+    site.exact().has_same_values_as(&table.exact()) || (is_unlimited_text(site) && is_unlimited_text(table))
 }
 
 #[cfg(test)]
@@ -91,8 +100,8 @@ mod tests {
             (1700, -1, Some(SqlType::Numeric(None))),
             (1700, ((10 << 16) | 2) + 4, Some(SqlType::Numeric(Some((10, 2))))),
             // numeric(40, 2), numeric(3, -2)
-            (1700, ((40 << 16) | 2) + 4, None),
-            (1700, ((3 << 16) | (-2 & 0x7ff)) + 4, None),
+            (1700, ((40 << 16) | 2) + 4, Some(SqlType::Exact(ExactType::Numeric(Some((40, 2)))))),
+            (1700, ((3 << 16) | (-2 & 0x7ff)) + 4, Some(SqlType::Exact(ExactType::Numeric(Some((3, -2)))))),
             (1186, -1, Some(SqlType::Interval)),
             (600, -1, None),
             (19, -1, None),

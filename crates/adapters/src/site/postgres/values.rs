@@ -3,16 +3,13 @@
 //! Invariant: a value that is written with [`encode`] and read with [`decode`] is unchanged. A site's value that
 //! Atoll's type cannot represent is an error.
 
-use super::numeric;
+use super::types::is_array;
+use super::{exact, numeric};
 use atoll_model::text::{Inet, Interval};
 use atoll_model::{Error, ErrorKind, Result, SqlType, UNCONSTRAINED_SCALE, Value, text};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::error::Error as StdError;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
-
-/// The offset of PostgreSQL's epoch (2000-01-01) from the Unix epoch.
-const EPOCH_DAYS: i32 = 10_957;
-const EPOCH_MICROS: i64 = EPOCH_DAYS as i64 * 86_400_000_000;
 
 /// The version byte that precedes a binary `jsonb` value.
 const JSONB_VERSION: u8 = 1;
@@ -56,10 +53,7 @@ pub(super) fn param_type(ty: &SqlType) -> Type {
 /// Like [`param_type`], for an array of such values. Array values are sent as text, because `unnest` would flatten
 /// them.
 pub(super) fn array_param_type(ty: &SqlType) -> Type {
-    match ty {
-        SqlType::Array(_) => Type::TEXT_ARRAY,
-        ty => param_type(&SqlType::Array(Box::new(ty.clone()))),
-    }
+    if is_array(ty) { Type::TEXT_ARRAY } else { param_type(&SqlType::Array(Box::new(ty.base()))) }
 }
 
 impl ToSql for Param<'_> {
@@ -95,13 +89,14 @@ impl ToSql for Encoded {
 impl ToSql for ArrayParam<'_> {
     fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn StdError + Sync + Send>> {
         let ArrayParam(ty, values) = self;
-        let oid = if matches!(ty, SqlType::Array(_)) { Type::TEXT.oid() } else { ty.pg_oid() };
-        encode_array(oid, values, out, |value, out| match ty {
-            SqlType::Array(_) => {
-                out.put_slice(text::to_text(ty, value).as_bytes());
-                Ok(())
+        let as_text = is_array(ty);
+        let oid = if as_text { Type::TEXT.oid() } else { ty.pg_oid() };
+        encode_array(oid, &one_dimension(values.len())?, values, out, |value, out| {
+            if !as_text {
+                return encode(ty, value, out);
             }
-            ty => encode(ty, value, out),
+            out.put_slice(text::to_text(ty, value).as_bytes());
+            Ok(())
         })?;
         Ok(IsNull::No)
     }
@@ -128,49 +123,60 @@ pub(super) fn encode(ty: &SqlType, value: &Value, out: &mut BytesMut) -> Result<
             out.put_slice(&bytes);
         }
         (SqlType::Inet, Value::Text(v)) => out.put_slice(&Inet::parse(v)?.to_bytes()),
-        (SqlType::Interval, Value::Text(v)) => {
-            let span = text::parse_interval(v)?;
-            out.put_i64(span.micros);
-            out.put_i32(span.days);
-            out.put_i32(span.months);
-        }
-        (SqlType::Jsonb, Value::Text(v)) => {
-            out.put_u8(JSONB_VERSION);
-            out.put_slice(v.as_bytes());
-        }
+        (SqlType::Interval, Value::Text(v)) => encode_interval(v, out)?,
+        (SqlType::Jsonb, Value::Text(v)) => encode_jsonb(v, out),
         (SqlType::Text | SqlType::Varchar(_) | SqlType::Char(_) | SqlType::Json, Value::Text(v)) => {
             out.put_slice(v.as_bytes());
         }
         (SqlType::Bytea, Value::Bytea(v)) => out.put_slice(v),
-        (SqlType::Date, Value::Date(v)) => out.put_i32(v.checked_sub(EPOCH_DAYS).ok_or_else(out_of_range_error)?),
+        (SqlType::Date, Value::Date(v)) => out.put_i32(text::date_to_postgres(*v)),
         (SqlType::Time(_), Value::Time(v)) => out.put_i64(*v),
         (SqlType::Timestamp(_), Value::Timestamp(v)) | (SqlType::TimestampTz(_), Value::TimestampTz(v)) => {
-            out.put_i64(v.checked_sub(EPOCH_MICROS).ok_or_else(out_of_range_error)?);
+            out.put_i64(text::timestamp_to_postgres(*v));
         }
         (SqlType::Array(item), Value::Array(items)) => {
-            encode_array(item.pg_oid(), &items.iter().collect::<Vec<_>>(), out, |value, out| encode(item, value, out))?;
+            let (dimensions, items) = (one_dimension(items.len())?, items.iter().collect::<Vec<_>>());
+            encode_array(item.pg_oid(), &dimensions, &items, out, |value, out| encode(item, value, out))?;
         }
+        (SqlType::Exact(ty), Value::Exact(v)) => exact::encode(ty, v.text(), out)?,
         (ty, value) => return Err(Error::internal(format!("value {value:?} is not of type {ty}"))),
     }
     Ok(())
 }
 
-/// Encodes a one-dimensional array.
-fn encode_array(
+pub(super) fn encode_interval(value: &str, out: &mut BytesMut) -> Result<()> {
+    let span = text::parse_interval(value)?;
+    out.put_i64(span.micros);
+    out.put_i32(span.days);
+    out.put_i32(span.months);
+    Ok(())
+}
+
+pub(super) fn encode_jsonb(value: &str, out: &mut BytesMut) {
+    out.put_u8(JSONB_VERSION);
+    out.put_slice(value.as_bytes());
+}
+
+/// Returns the dimensions of a list. An empty array has none.
+fn one_dimension(length: usize) -> Result<Vec<(i32, i32)>> {
+    Ok(if length == 0 { vec![] } else { vec![(1, i32::try_from(length).map_err(|_| too_long())?)] })
+}
+
+/// Encodes an array. Each dimension has a lower bound and a length.
+pub(super) fn encode_array(
     item: u32,
+    dimensions: &[(i32, i32)],
     values: &[&Value],
     out: &mut BytesMut,
     encode: impl Fn(&Value, &mut BytesMut) -> Result<()>,
 ) -> Result<()> {
-    let too_long = || Error::new(ErrorKind::ProgramLimit, "array is too large to send to a site");
-    out.put_i32(i32::from(!values.is_empty()));
+    out.put_i32(dimensions.len() as i32);
     out.put_i32(i32::from(values.iter().any(|v| v.is_null())));
     out.put_u32(item);
-    if values.is_empty() {
-        return Ok(());
+    for (lower, length) in dimensions {
+        out.put_i32(*length);
+        out.put_i32(*lower);
     }
-    out.put_i32(i32::try_from(values.len()).map_err(|_| too_long())?);
-    out.put_i32(1);
     for value in values {
         if value.is_null() {
             out.put_i32(-1);
@@ -224,12 +230,8 @@ pub(super) fn decode(ty: &SqlType, bytes: &[u8]) -> Result<Value> {
         SqlType::Time(_) => Value::Time(i64::from_be_bytes(fixed_bytes(bytes)?)),
         SqlType::Timestamp(_) => Value::Timestamp(decode_timestamp(bytes)?),
         SqlType::TimestampTz(_) => Value::TimestampTz(decode_timestamp(bytes)?),
-        SqlType::Array(item) => Value::Array(
-            array_elements(bytes)?
-                .into_iter()
-                .map(|element| element.map_or(Ok(Value::Null), |bytes| decode(item, bytes)))
-                .collect::<Result<_>>()?,
-        ),
+        SqlType::Array(item) => Value::Array(decode_elements(item, array_elements(bytes)?)?),
+        SqlType::Exact(ty) => Value::exact(ty, exact::decode(ty, bytes)?),
         SqlType::Inet => Value::Text(decode_inet(bytes)?),
         SqlType::Interval => Value::Text(decode_interval(bytes)?),
     })
@@ -275,41 +277,53 @@ pub(super) fn decode_text<'a>(ty: &SqlType, bytes: &'a [u8]) -> Result<&'a str> 
 
 /// Decodes a `date` to days since the Unix epoch.
 pub(super) fn decode_date(bytes: &[u8]) -> Result<i32> {
-    let days = i32::from_be_bytes(fixed_bytes(bytes)?);
-    let shifted = days.checked_add(EPOCH_DAYS).filter(|_| days != i32::MIN);
-    shifted.ok_or_else(infinite_value_error)
+    text::date_from_postgres(i32::from_be_bytes(fixed_bytes(bytes)?))
 }
 
 /// Decodes a `timestamp` or `timestamptz` to microseconds since the Unix epoch.
 pub(super) fn decode_timestamp(bytes: &[u8]) -> Result<i64> {
-    let micros = i64::from_be_bytes(fixed_bytes(bytes)?);
-    let shifted = micros.checked_add(EPOCH_MICROS).filter(|_| micros != i64::MIN);
-    shifted.ok_or_else(infinite_value_error)
+    text::timestamp_from_postgres(i64::from_be_bytes(fixed_bytes(bytes)?))
 }
 
-/// Splits an array into its undecoded elements.
+/// An array whose elements are not decoded yet.
+pub(super) struct RawArray<'a> {
+    /// The lower bound and the length of each dimension.
+    pub(super) dimensions: Vec<(i32, i32)>,
+    pub(super) elements: Vec<Option<&'a [u8]>>,
+}
+
+impl<'a> RawArray<'a> {
+    pub(super) fn parse(bytes: &'a [u8]) -> Result<Self> {
+        use fallible_iterator::FallibleIterator as _;
+        let parsed = postgres_protocol::types::array_from_sql(bytes).and_then(|array| {
+            let dimensions = array.dimensions().map(|d| Ok((d.lower_bound, d.len))).collect()?;
+            Ok(RawArray { dimensions, elements: array.values().collect()? })
+        });
+        parsed.map_err(|e| malformed(&e.to_string()))
+    }
+}
+
+pub(super) fn decode_elements(item: &SqlType, elements: Vec<Option<&[u8]>>) -> Result<Vec<Value>> {
+    elements.into_iter().map(|element| element.map_or(Ok(Value::Null), |bytes| decode(item, bytes))).collect()
+}
+
+/// Splits a one-dimensional array into its undecoded elements.
 pub(super) fn array_elements(bytes: &[u8]) -> Result<Vec<Option<&[u8]>>> {
-    use fallible_iterator::FallibleIterator as _;
-    let array = postgres_protocol::types::array_from_sql(bytes).map_err(|e| malformed(&e.to_string()))?;
-    let dimensions: Vec<_> = array.dimensions().collect().map_err(|e| malformed(&e.to_string()))?;
-    if dimensions.len() > 1 || dimensions.iter().any(|d| d.lower_bound != 1) {
+    let array = RawArray::parse(bytes)?;
+    if !matches!(array.dimensions[..], [] | [(1, _)]) {
         return Err(Error::unsupported(
             "arrays with multiple dimensions or a lower bound other than 1 cannot be read from a site",
         ));
     }
-    array.values().collect().map_err(|e| malformed(&e.to_string()))
+    Ok(array.elements)
 }
 
-fn malformed(reason: &str) -> Error {
+pub(super) fn malformed(reason: &str) -> Error {
     Error::new(ErrorKind::InvalidBinary, format!("malformed value from site: {reason}"))
 }
 
-fn infinite_value_error() -> Error {
-    Error::new(ErrorKind::DatetimeOverflow, "infinite date or timestamp from site is not supported")
-}
-
-fn out_of_range_error() -> Error {
-    Error::new(ErrorKind::DatetimeOverflow, "date or timestamp is out of range for a PostgreSQL site")
+fn too_long() -> Error {
+    Error::new(ErrorKind::ProgramLimit, "array is too large to send to a site")
 }
 
 #[cfg(test)]
@@ -333,6 +347,8 @@ mod tests {
             (SqlType::Jsonb, Value::Text("{\"a\": 1}".into())),
             (SqlType::Bytea, Value::Bytea(vec![0, 255])),
             (SqlType::Date, Value::Date(-1)),
+            (SqlType::Date, Value::Date(text::DATE_INFINITY)),
+            (SqlType::Timestamp(None), Value::Timestamp(text::TIMESTAMP_NEG_INFINITY)),
             (SqlType::Time(None), Value::Time(86_399_999_999)),
             (SqlType::TimestampTz(None), Value::TimestampTz(1)),
             (SqlType::Array(Box::new(SqlType::Int4)), array(vec![Value::Int4(1), Value::Null])),
@@ -347,10 +363,10 @@ mod tests {
 
     #[test]
     fn rejects_unrepresentable_values() {
-        for days in [i32::MIN, i32::MAX] {
+        for days in [i32::MIN + 1, i32::MAX - 1] {
             assert!(decode(&SqlType::Date, &days.to_be_bytes()).is_err());
         }
-        assert!(decode(&SqlType::Timestamp(None), &i64::MAX.to_be_bytes()).is_err());
+        assert!(decode(&SqlType::Timestamp(None), &(i64::MAX - 1).to_be_bytes()).is_err());
         assert!(decode(&SqlType::Int4, &[0; 8]).is_err());
         assert!(decode(&SqlType::Text, &[0xff]).is_err());
         assert!(encode(&SqlType::Int4, &Value::Int8(1), &mut BytesMut::new()).is_err());

@@ -11,7 +11,7 @@ use crate::http::json::RawParam;
 use crate::http::query::ExecutionOptions;
 use crate::http::session_context::SessionContext;
 use crate::http::{ErrorAnswer, HttpError};
-use atoll_model::{Column, Error, ErrorKind, Result, Returns, Zone, text};
+use atoll_model::{Column, Error, ErrorKind, Result, Returns, text};
 use axum::Json;
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -198,7 +198,7 @@ fn next_page_url(uri: &Uri, row: &RawValue, unfixed_columns: &[&Column]) -> Resu
     let other_pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty() && !is_after(pair));
     let mut pairs: Vec<String> = other_pairs.map(str::to_owned).collect();
     for column in unfixed_columns {
-        let value = RawParam::Document(column_json(row, column)?).value(&column.ty, &Zone::UTC)?;
+        let value = RawParam::Document(column_json(row, column)?).key_value(&column.ty)?;
         pairs.push(format!("after={}", utf8_percent_encode(&text::to_text(&column.ty, &value), NON_ALPHANUMERIC)));
     }
     Ok(format!("{}?{}", uri.path(), pairs.join("&")))

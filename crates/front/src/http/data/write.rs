@@ -9,7 +9,7 @@ use crate::http::query::ExecutionOptions;
 use crate::http::session_context::{Achieved, SessionContext};
 use crate::http::{ErrorAnswer, HttpError, body, idempotency};
 use atoll_model::leaderless::REQUEST_CONSTRAINT;
-use atoll_model::{Column, Error, ErrorKind, Privileges, Result, Returns, Securable, Table, Zone};
+use atoll_model::{Column, Error, ErrorKind, Privileges, Result, Returns, Securable, Table};
 use axum::Json;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
@@ -118,9 +118,8 @@ pub(super) async fn update(write_request: WriteRequest<'_>, request: Request) ->
             continue;
         };
         // Accept unchanged key columns, so that a client can send back a row that it has read.
-        let (ty, in_path) =
-            (column.ty.parameter_type(), RawParam::UrlValues(vec![statement.fixed[key_position].clone()]));
-        if !value.value(&ty, &Zone::UTC)?.matches(&in_path.value(&ty, &Zone::UTC)?) {
+        let in_path = RawParam::UrlValues(vec![statement.fixed[key_position].clone()]);
+        if !value.key_value(&column.ty)?.matches(&in_path.key_value(&column.ty)?) {
             let error =
                 invalid_parameter(format!("value of primary key column \"{}\" does not match the path", column.name));
             return Err(error.hint("To change the key, delete the row and insert a new one.").into());

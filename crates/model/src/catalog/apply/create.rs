@@ -5,7 +5,7 @@ use crate::catalog::{
     Allocation, Catalog, Check, Column, Generated, Index, NamedObject, NewColumn, NewIndex, NewTable, ROW_ID_COLUMN,
     Table,
 };
-use crate::{ColumnId, Error, ErrorKind, Fragmentation, IndexId, RelationId, Result, SqlType, Value};
+use crate::{ColumnId, Error, ErrorKind, ExactType, Fragmentation, IndexId, RelationId, Result, SqlType, Value};
 use std::sync::Arc;
 
 impl Catalog {
@@ -253,8 +253,8 @@ fn check_type(column: &str, ty: &SqlType) -> Result<()> {
         SqlType::Varchar(Some(0)) | SqlType::Char(0) => {
             Err(Error::new(ErrorKind::InvalidParameterValue, "length for type character must be at least 1"))
         }
-        SqlType::Array(item) => match item.as_ref() {
-            SqlType::Array(_) => {
+        SqlType::Array(item) | SqlType::Exact(ExactType::Array(item)) => match item.as_ref() {
+            SqlType::Array(_) | SqlType::Exact(ExactType::Array(_)) => {
                 Err(Error::unsupported(format!("column \"{column}\": arrays of arrays are not supported")))
             }
             item => check_type(column, item),
@@ -267,7 +267,7 @@ fn check_type(column: &str, ty: &SqlType) -> Result<()> {
 pub(super) fn check_indexable(table: &Table, id: ColumnId) -> Result<()> {
     let Some(column) = table.columns.iter().find(|c| c.id == id) else { return Ok(()) };
     let mut ty = &column.ty;
-    if let SqlType::Array(item) = ty {
+    if let SqlType::Array(item) | SqlType::Exact(ExactType::Array(item)) = ty {
         ty = item;
     }
     if matches!(ty, SqlType::Json | SqlType::Interval) {
@@ -279,11 +279,32 @@ pub(super) fn check_indexable(table: &Table, id: ColumnId) -> Result<()> {
     Ok(())
 }
 
+/// Returns true if a column of one type can reference a column of the other, by a foreign key or for co-location.
+pub(super) fn can_reference(child: &SqlType, parent: &SqlType) -> bool {
+    child.base().arrow() == parent.base().arrow()
+}
+
+/// Returns the type in which a derived table stores the column that references its parent, if the types are compatible.
+/// The column is exact only if the parent's is, because both must order and hash their values alike.
+pub(super) fn derived_column_type(declared: SqlType, parent: SqlType) -> Option<SqlType> {
+    if declared.to_string() == parent.to_string() {
+        return Some(parent);
+    }
+    let is_jsonb = |ty: &SqlType| [SqlType::Jsonb, SqlType::Array(Box::new(SqlType::Jsonb))].contains(&ty.base());
+    match parent {
+        _ if !can_reference(&declared, &parent) => None,
+        // Exact `jsonb` values are not ordered by their text.
+        SqlType::Exact(_) => (is_jsonb(&declared) == is_jsonb(&parent)).then_some(declared),
+        _ => Some(declared.base()).filter(|base| base.to_string() == declared.to_string()),
+    }
+}
+
 /// Returns true if `value` is NULL or has type `ty`.
 pub(super) fn value_has_type(ty: &SqlType, value: &Value) -> bool {
     match (ty, value) {
         (_, Value::Null) => true,
         (SqlType::Array(item), Value::Array(items)) => items.iter().all(|value| value_has_type(item, value)),
+        (SqlType::Exact(_), Value::Exact(value)) => SqlType::Exact(value.ty().clone()).pg_oid() == ty.pg_oid(),
         (ty, Value::Text(_)) => ty.has_text_values(),
         pair => matches!(
             pair,

@@ -87,7 +87,7 @@ impl Catalog {
             else {
                 continue;
             };
-            if c.ty.arrow() != p.ty.arrow() {
+            if !super::create::can_reference(&c.ty, &p.ty) {
                 return Err(Error::new(
                     ErrorKind::DatatypeMismatch,
                     format!("foreign key constraint \"{name}\" cannot be implemented"),

@@ -7,7 +7,7 @@
 //! - If the column value alone determines the fragment (`direct`), a derived table has the same bounds as its parent,
 //!   so its rows can be placed without reading the parent.
 
-use super::create::{check_indexable, value_has_type};
+use super::create::{check_indexable, derived_column_type, value_has_type};
 use super::{limits, names};
 use crate::catalog::{Allocation, Catalog, Fragment, NamedObject, NewFragment, NewFragmentation, NewTable, Table};
 use crate::{
@@ -157,13 +157,15 @@ impl Catalog {
             .hint("colocate_on must refer to the parent's fragmentation column or primary key.")
         })?;
         let ty = |t: &Table, c: ColumnId| t.columns.iter().find(|x| x.id == c).map(|x| x.ty.clone());
-        let (child_type, parent_type) = (ty(table, id), ty(&parent, parent_column));
-        if child_type.as_ref().zip(parent_type.as_ref()).is_none_or(|(a, b)| a.arrow() != b.arrow()) {
+        let types = ty(table, id).zip(ty(&parent, parent_column));
+        let column_type = types.and_then(|(own, referenced)| derived_column_type(own, referenced));
+        let (Some(position), Some(column_type)) = (table.position(id), column_type) else {
             return Err(Error::new(
                 ErrorKind::DatatypeMismatch,
                 format!("type of column \"{column}\" does not match the referenced column of \"{}\"", parent.name),
             ));
-        }
+        };
+        table.columns[position].ty = column_type;
         if new.on_replica_down != Default::default() && new.on_replica_down != parent.on_replica_down {
             return Err(Error::new(
                 ErrorKind::InvalidParameterValue,

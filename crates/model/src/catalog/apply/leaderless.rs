@@ -20,7 +20,12 @@ impl Catalog {
     /// unless the table declares that column.
     pub(super) fn add_siblings_column(&mut self, table: &mut Table) -> Result<()> {
         let has_siblings = table.leaderless().is_some_and(|options| options.conflict == Conflict::Vector);
-        if !has_siblings || table.position_of(SIBLINGS_COLUMN).is_some() {
+        if !has_siblings {
+            return Ok(());
+        }
+        if let Some(position) = table.position_of(SIBLINGS_COLUMN) {
+            // Replicas write this column themselves, in the base type.
+            table.columns[position].ty = table.columns[position].ty.base();
             return Ok(());
         }
         self.add_column(table, &NewColumn { not_null: false, ..NewColumn::required(SIBLINGS_COLUMN, SqlType::Jsonb) })

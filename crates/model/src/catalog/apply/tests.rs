@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 mod access;
 mod default_sites;
+mod exact_types;
 mod groups;
 mod losses;
 mod repartition;

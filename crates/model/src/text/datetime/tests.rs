@@ -42,7 +42,6 @@ fn dates() {
         ("soon", ErrorKind::InvalidDatetime),
         ("2013-01", ErrorKind::InvalidDatetime),
         ("2013-01-01x", ErrorKind::InvalidDatetime),
-        ("infinity", ErrorKind::NotSupported),
         ("today", ErrorKind::NotSupported),
     ] {
         assert_eq!(parse_date(text, &Zone::UTC).map_err(|e| e.kind()), Err(kind), "{text}");

@@ -10,6 +10,7 @@ use super::branches::Branches;
 use super::placement::Placement;
 use crate::context::NodeContext;
 use crate::indexed_catalog::IndexedCatalog;
+use crate::references;
 use crate::route;
 use crate::rows::{self, Describe};
 use atoll_model::{ColumnId, Error, ErrorKind, IndexId, Result, Row, SqlType, Table, Value};
@@ -293,7 +294,7 @@ pub(super) fn missing_parent_error(
 const SCAN_BATCH_ROWS: usize = 1024;
 
 /// Returns the primary keys of a replica's rows that have the given values. Uses the primary key or an index if one
-/// starts with those columns.
+/// starts with those columns. The values may come from the other side of a foreign key.
 pub(super) async fn matching_keys(
     branch: &dyn Branch,
     replica: &Replica,
@@ -302,9 +303,11 @@ pub(super) async fn matching_keys(
     values: &[Value],
 ) -> Result<Vec<Vec<Value>>> {
     let table = &replica.table;
+    let Some(stored) = references::convert_all(values, table, columns) else { return Ok(vec![]) };
+    let is_searchable = values.iter().zip(positions).all(|(v, p)| references::is_searchable(v, &table.columns[*p].ty));
     let prefix = |index_columns: &[ColumnId]| -> Option<Vec<Value>> {
-        let first = index_columns.get(..columns.len())?;
-        first.iter().map(|c| columns.iter().position(|x| x == c).map(|i| values[i].clone())).collect()
+        let first = index_columns.get(..columns.len()).filter(|_| is_searchable)?;
+        first.iter().map(|c| columns.iter().position(|x| x == c).map(|i| stored[i].clone())).collect()
     };
     let (index, range) = match prefix(&table.key) {
         Some(values) => (None, KeyRange::prefix(values)),
@@ -330,7 +333,7 @@ pub(super) async fn matching_keys(
     while let Some(batch) = batches.try_next().await? {
         for mut row in rows::from_batch(&batch, &types)? {
             let rest = row.split_off(key.len());
-            if rest.iter().zip(values).all(|(a, b)| a.matches(b)) {
+            if rest.iter().zip(values).all(|(a, b)| references::are_equal(a, b)) {
                 keys.push(row);
             }
         }

@@ -110,7 +110,7 @@ impl Adoption<'_> {
     ) -> Result<Option<Vec<Value>>> {
         let positions: Vec<usize> = columns.iter().filter_map(|c| table.position(*c)).collect();
         // Sites may sort these types differently.
-        if positions.iter().any(|p| matches!(table.columns[*p].ty, SqlType::Jsonb | SqlType::Array(_))) {
+        if positions.iter().any(|p| matches!(table.columns[*p].ty.base(), SqlType::Jsonb | SqlType::Array(_))) {
             return Err(Error::unsupported(
                 "adopting rows is not supported when a unique jsonb or array value must be checked across fragments",
             )

@@ -10,8 +10,9 @@
 
 use super::{ParentChange, PlacedChange, Writer};
 use crate::indexed_catalog::{Dependents, IndexedCatalog};
+use crate::references;
 use crate::route::{self, Route};
-use crate::rows::Describe;
+use crate::rows::{self, Describe};
 use crate::transaction::constraints::{self, ParentIndex};
 use atoll_model::{
     ColumnId, Error, ErrorKind, ForeignKey, Fragmentation, ReferentialAction, Result, Row, Table, Value,
@@ -144,7 +145,9 @@ impl Cascades<'_> {
                 else {
                     continue;
                 };
-                new[position] = replacement.map_or(Value::Null, |parent| parent[parent_position].clone());
+                let value = replacement.map_or(&Value::Null, |parent| &parent[parent_position]);
+                let value = references::convert(value, &child.columns[position].ty);
+                new[position] = value.ok_or_else(|| unrepresentable_key_error(child, position, key))?.into_owned();
                 if new[position].is_null() && child.columns[position].not_null {
                     return Err(Error::new(
                         ErrorKind::NotNullViolation,
@@ -190,6 +193,15 @@ impl Cascades<'_> {
     }
 }
 
+/// Returns the error for a cascaded update whose new value does not fit the child's column at `position`.
+fn unrepresentable_key_error(child: &Table, position: usize, key: &ForeignKey) -> Error {
+    let message = format!("update on table \"{}\" violates foreign key constraint \"{}\"", child.name, key.name);
+    Error::new(ErrorKind::ForeignKeyViolation, message)
+        .detail(format!("Column \"{}\" cannot hold the new value of the key.", child.columns[position].name))
+        .constraint(&key.name)
+        .table(&child.name)
+}
+
 /// Returns the fragment to which a child's rows must move with their parent row, if any.
 fn moved_to(table: &Table, child: &Table, parent_change: &ParentChange) -> Option<usize> {
     let Fragmentation::Derived { parent, parent_column, direct: false, .. } = child.fragmentation else { return None };
@@ -203,7 +215,9 @@ fn moved_to(table: &Table, child: &Table, parent_change: &ParentChange) -> Optio
 /// Returns the referenced values that a change removes from a parent row.
 fn removed_values(table: &Table, key: &ForeignKey, parent_change: &ParentChange) -> Option<Vec<Value>> {
     let positions: Vec<usize> = key.parent_columns.iter().filter_map(|c| table.position(*c)).collect();
-    let keeps_values = |new: &Row| positions.iter().all(|p| parent_change.old[*p].matches(&new[*p]));
+    // As in PostgreSQL, a change from `1.0` to `1.00` triggers the referential action.
+    let is_kept = if key.on_update == ReferentialAction::NoAction { Value::matches } else { Value::is_same_as };
+    let keeps_values = |new: &Row| positions.iter().all(|p| is_kept(&parent_change.old[*p], &new[*p]));
     if parent_change.new.as_ref().is_some_and(keeps_values) || positions.iter().any(|p| parent_change.old[*p].is_null())
     {
         return None;
@@ -261,7 +275,7 @@ impl<'a> ChildSearch<'a> {
             // Release this branch before waiting for any lock, because it uses its own connection.
             let latest_branch = self.open_latest(&lock_participants, &replica).await?;
             for key in constraints::matching_keys(&*latest_branch, &replica, &positions, columns, values).await? {
-                if !keys.contains(&key) {
+                if !keys.contains(&key) && !keys.iter().any(|known| rows::same_values(known, &key)) {
                     keys.push(key);
                 }
             }
@@ -270,7 +284,8 @@ impl<'a> ChildSearch<'a> {
                 continue;
             }
             let locked = self.writer.row_locks.lock_rows(child, fragment_index, &keys, mode, LockWait::Wait).await?;
-            let still_matches = |row: &Row| positions.iter().zip(values).all(|(p, v)| row[*p].matches(v));
+            let still_matches =
+                |row: &Row| positions.iter().zip(values).all(|(p, v)| references::are_equal(&row[*p], v));
             child_rows.extend(
                 locked.into_iter().filter_map(|l| l.row).filter(still_matches).map(|row| (fragment_index, row)),
             );

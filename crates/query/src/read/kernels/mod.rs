@@ -2,6 +2,7 @@
 
 mod arithmetic;
 mod min_max;
+pub(crate) mod numeric;
 mod sum;
 
 pub(crate) use arithmetic::checked_arithmetic;

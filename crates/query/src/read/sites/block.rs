@@ -4,6 +4,7 @@
 
 use super::expr::{Reason, Scope, compare, is_key};
 use crate::read::localize::table_of;
+use crate::read::numeric;
 use atoll_model::{SiteId, SqlType};
 use atoll_ports::query::{Comparison, Output, SiteExpr, SiteQuery, SortKey, Source, SourceJoin, WindowFunction};
 use atoll_ports::site::Replica;
@@ -250,6 +251,9 @@ impl QueryBlock {
     pub(super) fn finish(mut self, schema: &DFSchema) -> Result<SiteQuery, Reason> {
         for (column_index, (expr, field)) in self.columns.into_iter().zip(schema.fields()).enumerate() {
             let ty = match &expr {
+                _ if numeric::is_exact(&expr.ty()) => Some(expr.ty())
+                    .filter(|ty| ty.arrow() == *field.data_type())
+                    .ok_or("comparison key of a numeric")?,
                 SiteExpr::Column { ty, .. } => ty.clone(),
                 _ => SqlType::of_field(field).ok_or_else(|| format!("value of type {}", field.data_type()))?,
             };

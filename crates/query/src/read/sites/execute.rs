@@ -5,7 +5,7 @@
 
 use crate::read::access::AccessPath;
 use crate::read::error::{external, map_error};
-use crate::read::kernels::{MAX, MIN, SUM, checked_arithmetic};
+use crate::read::kernels::{MAX, MIN, SUM, checked_arithmetic, numeric};
 use crate::read::predicate;
 use crate::read::scan::{FragmentScanExec, ScanPart, ScanReader};
 use crate::read::size::estimate_filtered_rows;
@@ -178,7 +178,9 @@ impl ExprTranslator<'_> {
                 Expr::Column(Column::new(Some(source_name(*source)), &column.name))
             }
             SiteExpr::Value(ty, value) => Expr::Literal(rows::to_scalar(ty, value).map_err(external)?, None),
-            SiteExpr::Compare(op, left, right) => binary_expr(self.expr(left)?, comparison(*op), self.expr(right)?),
+            SiteExpr::Compare(op, left, right) => {
+                binary_expr(self.operand(left)?, comparison(*op), self.operand(right)?)
+            }
             SiteExpr::And(parts) => {
                 self.translate_all(parts)?.into_iter().reduce(Expr::and).unwrap_or_else(|| lit(true))
             }
@@ -187,7 +189,9 @@ impl ExprTranslator<'_> {
             }
             SiteExpr::Not(inner) => Expr::Not(Box::new(self.expr(inner)?)),
             SiteExpr::IsNull(inner) => self.expr(inner)?.is_null(),
-            SiteExpr::In(value, list) => self.expr(value)?.in_list(self.translate_all(list)?, false),
+            SiteExpr::In(value, list) => {
+                self.operand(value)?.in_list(list.iter().map(|item| self.operand(item)).collect::<Result<_>>()?, false)
+            }
             SiteExpr::Like(value, pattern) => {
                 let (value, pattern) = (Box::new(self.expr(value)?), Box::new(self.expr(pattern)?));
                 Expr::Like(Like::new(false, value, pattern, None, false))
@@ -220,9 +224,11 @@ impl ExprTranslator<'_> {
                 }
             }
             SiteExpr::Widen(inner, ty) => cast(self.expr(inner)?, ty.arrow()),
-            SiteExpr::Aggregate { function, argument, distinct, .. } => {
+            SiteExpr::Aggregate { function, argument, distinct, ty } => {
+                let exact = numeric::aggregate(*function).filter(|_| numeric::is_exact(ty));
+                let function = exact.cloned().unwrap_or_else(|| aggregate(*function));
                 let argument = self.argument(argument.as_deref())?;
-                let call = AggregateFunction::new_udf(aggregate(*function), argument, *distinct, None, vec![], None);
+                let call = AggregateFunction::new_udf(function, argument, *distinct, None, vec![], None);
                 Expr::AggregateFunction(call)
             }
             SiteExpr::Window { function, partition, order, .. } => {
@@ -243,6 +249,11 @@ impl ExprTranslator<'_> {
                     .build()?
             }
         })
+    }
+
+    /// Translates an operand of a comparison.
+    fn operand(&self, expr: &SiteExpr) -> Result<Expr> {
+        self.expr(expr).map(|value| if numeric::is_exact(&expr.ty()) { numeric::key(value) } else { value })
     }
 
     fn argument(&self, argument: Option<&SiteExpr>) -> Result<Vec<Expr>> {

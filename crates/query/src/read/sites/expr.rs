@@ -4,6 +4,7 @@
 //! engines order identically (text by bytes), exact arithmetic, and three-valued logic. Anything else is evaluated
 //! locally, with a recorded reason.
 
+use crate::read::numeric;
 use crate::rows;
 use atoll_model::{SqlType, Value};
 use atoll_ports::query::{Aggregate, Arithmetic, Comparison, SiteExpr, SortKey, WindowFunction};
@@ -42,9 +43,13 @@ pub(super) fn is_comparable(ty: &SqlType) -> bool {
         | SqlType::TimestampTz(_)
         | SqlType::Uuid => true,
         // Comparison of these types depends on padding, normalization or element order.
-        SqlType::Char(_) | SqlType::Json | SqlType::Jsonb | SqlType::Array(_) | SqlType::Interval | SqlType::Inet => {
-            false
-        }
+        SqlType::Char(_)
+        | SqlType::Json
+        | SqlType::Jsonb
+        | SqlType::Array(_)
+        | SqlType::Interval
+        | SqlType::Inet
+        | SqlType::Exact(_) => false,
     }
 }
 
@@ -74,6 +79,9 @@ impl Scope<'_> {
     pub(super) fn expr(&self, expr: &Expr) -> Result<SiteExpr, Reason> {
         let boxed = |e: &Expr| self.expr(e).map(Box::new);
         Ok(match expr {
+            // A site compares the numbers themselves.
+            _ if let Some(number) = numeric::key_argument(expr) => self.exact_numeric(number)?,
+            _ if let Some(number) = numeric::key_constant(expr) => constant(&number, Some(numeric::TYPE))?,
             Expr::Alias(alias) => self.expr(&alias.expr)?,
             Expr::Column(column) => {
                 let column_index = self.schema.index_of_column(column).map_err(|e| e.to_string())?;
@@ -122,6 +130,11 @@ impl Scope<'_> {
         })
     }
 
+    /// Translates an exact numeric. The site would take a computed or constant one for text.
+    fn exact_numeric(&self, expr: &Expr) -> Result<SiteExpr, Reason> {
+        Some(self.expr(expr)?).filter(|number| numeric::is_exact(&number.ty())).ok_or_else(|| "computed numeric".into())
+    }
+
     fn binary(&self, left: &Expr, op: Operator, right: &Expr) -> Result<SiteExpr, Reason> {
         let comparison = match op {
             Operator::And => return Ok(SiteExpr::And(vec![self.expr(left)?, self.expr(right)?])),
@@ -156,7 +169,7 @@ impl Scope<'_> {
     fn case(&self, case: &Case, full_expr: &Expr) -> Result<SiteExpr, Reason> {
         let ty = self.ty(full_expr)?;
         let of_type = |value: SiteExpr| {
-            if matches!(value.ty(), SqlType::Jsonb | SqlType::Inet) {
+            if matches!(value.ty(), SqlType::Jsonb | SqlType::Inet | SqlType::Exact(_)) {
                 return Err(format!("CASE with a result of type {}", value.ty()));
             }
             if value.ty().arrow() == ty.arrow() { Ok(value) } else { Err("CASE with mixed result types".to_owned()) }
@@ -190,7 +203,8 @@ impl Scope<'_> {
         }
         let distinct = params.distinct;
         let (function, argument) = self.aggregate_parts(func.name(), &params.args, distinct)?;
-        Ok(SiteExpr::Aggregate { function, argument, distinct, ty: self.ty(expr)? })
+        let ty = if numeric::aggregate_named(func.name()).is_some() { numeric::TYPE } else { self.ty(expr)? };
+        Ok(SiteExpr::Aggregate { function, argument, distinct, ty })
     }
 
     /// Translates an aggregate's function name and argument.
@@ -203,6 +217,9 @@ impl Scope<'_> {
         let function = aggregate_by_name(name).ok_or_else(|| format!("aggregate function {name}"))?;
         let argument = match (function, args) {
             (Aggregate::Count, [Expr::Literal(value, _)]) if !value.is_null() && !distinct => None,
+            (_, [argument]) if numeric::aggregate_named(name).is_some() => {
+                return Ok((function, Some(Box::new(self.exact_numeric(argument)?))));
+            }
             (_, [argument]) => Some(self.expr(argument)?),
             _ => return Err(format!("{name} with several arguments")),
         };
@@ -308,7 +325,7 @@ pub(super) fn aggregate_by_name(name: &str) -> Option<Aggregate> {
         "max" => Aggregate::Max,
         "bool_and" => Aggregate::Every,
         "bool_or" => Aggregate::Any,
-        _ => return None,
+        _ => return numeric::aggregate_named(name),
     })
 }
 
@@ -339,7 +356,7 @@ pub(super) fn constant(value: &ScalarValue, ty: Option<SqlType>) -> Result<SiteE
     let ty = ty.without_second_digits();
     let array = value.to_array().map_err(|e| e.to_string())?;
     let value = rows::value_at(&array, 0, &ty).map_err(|e| e.to_string())?;
-    if matches!(value, Value::Float4(_) | Value::Float8(_)) && !is_finite(&value) {
+    if !is_finite(&value) {
         return Err("infinite or NaN constant".into());
     }
     Ok(SiteExpr::Value(ty, value))
@@ -349,6 +366,8 @@ fn is_finite(value: &Value) -> bool {
     match value {
         Value::Float4(f) => f.is_finite(),
         Value::Float8(f) => f.is_finite(),
+        Value::Date(i32::MIN | i32::MAX) => false,
+        Value::Timestamp(i64::MIN | i64::MAX) | Value::TimestampTz(i64::MIN | i64::MAX) => false,
         _ => true,
     }
 }
@@ -370,6 +389,9 @@ pub(super) fn build_in_list(left: SiteExpr, list: Vec<SiteExpr>) -> Result<SiteE
 /// `uuid`.
 fn coerce_operand(other_operand: &SiteExpr, expr: SiteExpr) -> Result<SiteExpr, Reason> {
     let (operand_type, other) = (other_operand.ty(), expr.ty());
+    if numeric::is_exact(&operand_type) && numeric::is_exact(&other) {
+        return Ok(expr);
+    }
     if !is_comparable(&operand_type) || !is_comparable(&other) {
         return Err(format!("comparison of types {operand_type} and {other}"));
     }

@@ -5,14 +5,13 @@
 //! branch.
 
 use super::expr::{aggregate_by_name, unaliased};
-use crate::read::kernels::{MAX, MIN, SUM};
-use atoll_ports::query;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
-use datafusion::functions_aggregate::expr_fn::{bool_and, bool_or, sum};
+use datafusion::functions_aggregate::expr_fn::sum;
 use datafusion::logical_expr::expr::AggregateFunction;
 use datafusion::logical_expr::{
-    Aggregate, Case, Expr, ExprSchemable, Filter, Limit, LogicalPlan, Projection, Sort, SubqueryAlias, Union, cast, lit,
+    Aggregate, AggregateUDF, Case, Expr, ExprSchemable, Filter, Limit, LogicalPlan, Projection, Sort, SubqueryAlias,
+    Union, cast, lit,
 };
 use std::sync::Arc;
 
@@ -140,14 +139,14 @@ fn partial(aggregate: &Aggregate, input: Arc<LogicalPlan>) -> Result<LogicalPlan
 pub(crate) fn final_phase(aggregate: &Aggregate, partial: LogicalPlan) -> Result<Option<LogicalPlan>> {
     let Some(functions) = functions(aggregate) else { return Ok(None) };
     let (keys, mut groups) = (aggregate.group_expr.len(), columns(&partial));
-    let calls = groups.split_off(keys).into_iter().zip(&functions).map(|(value, function)| combine(*function, value));
+    let calls = groups.split_off(keys).into_iter().zip(&functions).map(|(value, function)| combine(function, value));
     let combined = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(partial), groups, calls.collect())?);
 
     let mut exprs = Vec::new();
     for (index, (mut value, (qualifier, field))) in
         columns(&combined).into_iter().zip(aggregate.schema.iter()).enumerate()
     {
-        if index >= keys && matches!(functions[index - keys], query::Aggregate::Count) {
+        if index >= keys && is_count(functions[index - keys]) {
             value = count_or_zero(value);
         }
         if value.get_type(combined.schema())? != *field.data_type() {
@@ -159,25 +158,22 @@ pub(crate) fn final_phase(aggregate: &Aggregate, partial: LogicalPlan) -> Result
 }
 
 /// Returns the function of each call, if all calls can be computed in two phases.
-fn functions(aggregate: &Aggregate) -> Option<Vec<query::Aggregate>> {
-    let function = |call: &Expr| {
+fn functions(aggregate: &Aggregate) -> Option<Vec<&AggregateUDF>> {
+    let functions = aggregate.aggr_expr.iter().map(|call| {
         let Expr::AggregateFunction(AggregateFunction { func, params }) = unaliased(call) else { return None };
         let has_no_modifiers = params.filter.is_none() && params.order_by.is_empty() && params.null_treatment.is_none();
-        aggregate_by_name(func.name()).filter(|_| has_no_modifiers && !params.distinct)
-    };
-    aggregate.aggr_expr.iter().map(function).collect()
+        aggregate_by_name(func.name()).filter(|_| has_no_modifiers && !params.distinct).map(|_| &**func)
+    });
+    functions.collect()
 }
 
 /// Returns the call that combines the partial results of a function.
-fn combine(function: query::Aggregate, partial: Expr) -> Expr {
-    match function {
-        query::Aggregate::Count => sum(partial),
-        query::Aggregate::Sum => SUM.call(vec![partial]),
-        query::Aggregate::Min => MIN.call(vec![partial]),
-        query::Aggregate::Max => MAX.call(vec![partial]),
-        query::Aggregate::Every => bool_and(partial),
-        query::Aggregate::Any => bool_or(partial),
-    }
+fn combine(function: &AggregateUDF, partial: Expr) -> Expr {
+    if is_count(function) { sum(partial) } else { function.call(vec![partial]) }
+}
+
+fn is_count(function: &AggregateUDF) -> bool {
+    function.name() == "count"
 }
 
 /// Returns the sum of partial counts, or 0 if there are none.

@@ -103,7 +103,12 @@ impl Run<'_> {
                 _ => self.cx.txn.get(&fragment, &key).await?,
             };
             if let Some(mut row) = found {
-                return Ok(vec![positions.iter().map(|at| std::mem::replace(&mut row[*at], Value::Null)).collect()]);
+                let mut result = Vec::with_capacity(positions.len());
+                for (at, column) in positions.iter().zip(&self.plan.columns) {
+                    let (value, ty) = (std::mem::replace(&mut row[*at], Value::Null), &fragment.table.columns[*at].ty);
+                    result.push(datums::stored_to_result(value, ty, &column.ty, &self.plan.settings)?);
+                }
+                return Ok(vec![result]);
             }
         }
         Ok(Vec::new())

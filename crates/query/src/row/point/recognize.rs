@@ -115,8 +115,12 @@ fn keyed_scan<'a>(relation: &'a Relation, sources: &Sources) -> Option<(&'a Scan
     if conditions.iter().map(|condition| condition.conjuncts().len()).sum::<usize>() != table.key.len() {
         return None;
     }
-    // Equal `jsonb` values, such as 1 and 1.0, can have different keys.
-    if table.key.iter().any(|position| *datums::element_type(&table.table.columns[*position].ty) == SqlType::Jsonb) {
+    // Equal `jsonb` values, such as 1 and 1.0, have different keys on some sites.
+    if table
+        .key
+        .iter()
+        .any(|position| datums::element_type(&table.table.columns[*position].ty).base() == SqlType::Jsonb)
+    {
         return None;
     }
     let bounds = algebra::bounds(scan, &conditions, &mut Expr::is_constant);

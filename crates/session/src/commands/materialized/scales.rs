@@ -1,9 +1,9 @@
 //! Chooses the scales of the `numeric` columns of a table that is created from a query.
 //!
-//! A column without a declared scale stores only [`UNCONSTRAINED_SCALE`] fractional digits, which is too few for
-//! averages, quotients and some products.
+//! This matters only during a rolling upgrade, while the cluster cannot create columns of exact types. A column without
+//! a declared scale then stores [`UNCONSTRAINED_SCALE`] fractional digits, too few for averages and quotients.
 //!
-//! Invariant: the column types of a materialized view depend only on its query, because later refreshes have other rows.
+//! Invariant: a materialized view's column types depend only on its query, because later refreshes have other rows.
 
 use atoll_model::{NewColumn, SqlType, UNCONSTRAINED_SCALE};
 use atoll_query::datums::{self, MAX_PRECISION};
@@ -177,5 +177,31 @@ impl<'a> Scales<'a> {
             },
             _ => greatest,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ddl::columns_from_query;
+    use atoll_model::{Catalog, Result};
+    use atoll_query::schema::{CatalogSchema, Definitions};
+    use atoll_sql::bind::Context;
+    use atoll_sql::syntax::parse_query;
+    use atoll_sql::types::Settings;
+    use std::sync::Arc;
+
+    #[test]
+    fn view_columns_get_the_scales_of_their_expressions() -> Result<()> {
+        let text = "WITH t (n) AS (SELECT random()::numeric) \
+                    SELECT sum(n), avg(n), max(n / 3), min(n * 0.01), round(avg(n), 2) FROM t";
+        let definitions = Definitions::new(Arc::new(Catalog::initial()));
+        let context = Context { schema: &CatalogSchema::new(&definitions), settings: &Settings::default(), text };
+        let plan = context.statement(&parse_query(text)?.into(), &[])?;
+        let mut columns = columns_from_query(plan.output.as_deref().unwrap_or_default(), &[], false)?;
+        widen(&mut columns, &plan, None);
+        let types: Vec<SqlType> = columns.into_iter().map(|column| column.ty).collect();
+        assert_eq!(types, [None, Some((38, 18)), Some((38, 20)), Some((38, 12)), None].map(SqlType::Numeric));
+        Ok(())
     }
 }

@@ -19,6 +19,14 @@ const MAX_ROW_BYTES: usize = 4 << 20;
 /// writes, so the limit is divided equally among its columns.
 const MAX_KEY_BYTES: usize = 8 << 10;
 
+/// Returns the size with which a value counts towards [`MAX_KEY_BYTES`]. Its key is at most about twice as long.
+fn key_size(value: &Value) -> Result<usize> {
+    let Value::Exact(exact) = value else { return Ok(value.size() - size_of::<Value>()) };
+    let mut key = Vec::new();
+    exact.append_key(&mut key)?;
+    Ok(exact.text().len().max(key.len() / 2))
+}
+
 impl TableCodec {
     /// Rejects a row of a leaderless table that would be too large to send, or to store after a merge. Such a row would
     /// block replication of its fragment forever.
@@ -30,17 +38,19 @@ impl TableCodec {
             );
             Err(Error::new(ErrorKind::ProgramLimit, message).table(&self.table.name))
         };
-        let size = |(position, _): &(usize, SqlType)| row[*position].size() - size_of::<Value>();
+        let size = |(position, _): &(usize, SqlType)| key_size(&row[*position]);
         if row.iter().map(Value::size).sum::<usize>() > MAX_ROW_BYTES {
             return too_long("row".to_owned(), MAX_ROW_BYTES);
         }
-        if self.key.iter().map(size).sum::<usize>() > MAX_KEY_BYTES {
+        if self.key.iter().map(size).sum::<Result<usize>>()? > MAX_KEY_BYTES {
             return too_long("key".to_owned(), MAX_KEY_BYTES);
         }
         for index in &self.indexes {
             let limit = MAX_KEY_BYTES / index.columns.len();
-            if index.columns.iter().any(|column| size(column) > limit) {
-                return too_long(format!("value in index \"{}\"", index.name), limit);
+            for column in &index.columns {
+                if size(column)? > limit {
+                    return too_long(format!("value in index \"{}\"", index.name), limit);
+                }
             }
         }
         Ok(())

@@ -1,0 +1,171 @@
+//! `numeric` values of any precision, represented as text.
+//!
+//! Invariant: canonical text is `NaN`, `Infinity`, `-Infinity`, or digits with an optional minus sign and fraction. It
+//! has no exponent, no redundant leading zeros and no negative zero.
+
+use super::invalid_text;
+use crate::{Error, ErrorKind, Result};
+
+/// PostgreSQL's limits on the digits before and after the decimal point.
+const MAX_INTEGER_DIGITS: i64 = 131_072;
+const MAX_SCALE: i64 = 16_383;
+
+/// A finite number: `0.digits` times ten to the power of `point`.
+struct Decimal {
+    negative: bool,
+    /// ASCII digits without leading zeros. Zero has none.
+    digits: Vec<u8>,
+    point: i64,
+    /// The number of fractional digits to display, if it is positive.
+    scale: i64,
+}
+
+impl Decimal {
+    fn parse(text: &str) -> Option<Decimal> {
+        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+        // The bounds are far beyond the type's range, and keep the arithmetic from overflowing.
+        let exponent = exponent.parse::<i64>().ok()?.clamp(i32::MIN.into(), i32::MAX.into());
+        let (whole, fraction) = split_point(mantissa.strip_prefix(['+', '-']).unwrap_or(mantissa));
+        if !are_digits(whole, fraction) {
+            return None;
+        }
+        let digits: Vec<u8> = whole.bytes().chain(fraction.bytes()).skip_while(|digit| *digit == b'0').collect();
+        let scale = fraction.len() as i64 - exponent;
+        Some(Decimal { negative: text.starts_with('-'), point: digits.len() as i64 - scale, digits, scale })
+    }
+
+    /// Returns the digit at an index of `digits`, which continue with zeros in both directions.
+    fn digit(&self, index: i64) -> char {
+        usize::try_from(index).ok().and_then(|index| self.digits.get(index)).map_or('0', |digit| char::from(*digit))
+    }
+
+    /// Rounds half away from zero.
+    fn round(&mut self, scale: i64) {
+        let rounds_up = self.digit(self.point + scale) >= '5';
+        self.digits.truncate(usize::try_from(self.point + scale).unwrap_or(0));
+        self.scale = scale;
+        if !rounds_up {
+            return;
+        }
+        if let Some(last) = self.digits.iter().rposition(|digit| *digit != b'9') {
+            self.digits.truncate(last + 1);
+            self.digits[last] += 1;
+        } else {
+            self.digits = vec![b'1'];
+            self.point += 1;
+        }
+    }
+
+    /// Returns true if the absolute value is at least ten to the power of `exponent`.
+    fn reaches(&self, exponent: i64) -> bool {
+        !self.digits.is_empty() && self.point > exponent
+    }
+
+    fn to_text(&self) -> String {
+        let mut text = String::from(if self.negative && !self.digits.is_empty() { "-" } else { "" });
+        if self.reaches(0) {
+            text.extend((0..self.point).map(|index| self.digit(index)));
+        } else {
+            text.push('0');
+        }
+        if self.scale > 0 {
+            text.push('.');
+            text.extend((0..self.scale).map(|index| self.digit(self.point + index)));
+        }
+        text
+    }
+}
+
+fn split_point(unsigned: &str) -> (&str, &str) {
+    unsigned.split_once('.').unwrap_or((unsigned, ""))
+}
+
+fn are_digits(whole: &str, fraction: &str) -> bool {
+    !(whole.is_empty() && fraction.is_empty()) && whole.bytes().chain(fraction.bytes()).all(|b| b.is_ascii_digit())
+}
+
+/// Returns the canonical text of a number, rounded to the precision and scale if there are any.
+pub(crate) fn canonicalize(text: &str, limits: Option<(u16, i16)>) -> Result<String> {
+    let Some(mut number) = Decimal::parse(text.trim_ascii()) else { return special_value(text, limits) };
+    if let Some(limits @ (precision, scale)) = limits {
+        number.round(scale.into());
+        let exponent = i64::from(precision) - i64::from(scale);
+        if number.reaches(exponent) {
+            let limit = if exponent == 0 { "1".to_owned() } else { format!("10^{exponent}") };
+            return Err(field_overflow(limits, &format!("must round to an absolute value less than {limit}")));
+        }
+    }
+    if number.reaches(MAX_INTEGER_DIGITS) || number.scale > MAX_SCALE {
+        return Err(Error::new(ErrorKind::NumericOutOfRange, "value overflows numeric format"));
+    }
+    Ok(number.to_text())
+}
+
+fn special_value(text: &str, limits: Option<(u16, i16)>) -> Result<String> {
+    let infinity = match text.trim_ascii().to_ascii_lowercase().as_str() {
+        "nan" => return Ok("NaN".to_owned()),
+        "inf" | "+inf" | "infinity" | "+infinity" => "Infinity",
+        "-inf" | "-infinity" => "-Infinity",
+        _ => return Err(invalid_text("numeric", text)),
+    };
+    match limits {
+        Some(limits) => Err(field_overflow(limits, "cannot hold an infinite value")),
+        None => Ok(infinity.to_owned()),
+    }
+}
+
+fn field_overflow((precision, scale): (u16, i16), requirement: &str) -> Error {
+    Error::new(ErrorKind::NumericOutOfRange, "numeric field overflow")
+        .detail(format!("A field with precision {precision}, scale {scale} {requirement}."))
+}
+
+/// Returns true for digits with an optional minus sign and decimal point.
+pub(crate) fn is_plain(text: &str) -> bool {
+    let (whole, fraction) = split_point(text.strip_prefix('-').unwrap_or(text));
+    are_digits(whole, fraction)
+}
+
+/// Removes the trailing zeros of the fraction from a canonical text.
+pub(crate) fn trim_scale(text: &str) -> &str {
+    if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }
+}
+
+/// Returns the unscaled value without trailing zeros and its scale, if both fit.
+pub(crate) fn to_unscaled(text: &str) -> Option<(i128, i8)> {
+    let Decimal { negative, digits, point, .. } = Decimal::parse(text)?;
+    let Some(last) = digits.iter().rposition(|digit| *digit != b'0') else { return Some((0, 0)) };
+    let magnitude: i128 = std::str::from_utf8(&digits[..=last]).ok()?.parse().ok()?;
+    Some((if negative { -magnitude } else { magnitude }, i8::try_from(last as i64 + 1 - point).ok()?))
+}
+
+/// The first byte of a key.
+enum Class {
+    NegativeInfinity,
+    Negative,
+    Zero,
+    Positive,
+    Infinity,
+    NotANumber,
+}
+
+/// Appends the key of a canonical or [plain](is_plain) text: its class, the position of its decimal point, one byte for
+/// each pair of significant digits, and a zero. The bytes after the class are inverted for a negative number.
+pub(crate) fn append_key(text: &str, out: &mut Vec<u8>) {
+    let (whole, fraction) = match text {
+        "-Infinity" => return out.push(Class::NegativeInfinity as u8),
+        "Infinity" => return out.push(Class::Infinity as u8),
+        "NaN" => return out.push(Class::NotANumber as u8),
+        _ => split_point(text.trim_start_matches('-')),
+    };
+    let all = whole.bytes().chain(fraction.bytes()).map(|digit| digit - b'0');
+    let Some(leading) = all.clone().position(|digit| digit != 0) else { return out.push(Class::Zero as u8) };
+    let trailing = all.clone().rev().take_while(|digit| *digit == 0).count();
+    let (class, mask) = if text.starts_with('-') { (Class::Negative, 0xff_u8) } else { (Class::Positive, 0) };
+    out.push(class as u8);
+    out.extend(((whole.len() as i32 - leading as i32) ^ i32::MIN).to_be_bytes().map(|byte| byte ^ mask));
+    let mut digits = all.take(whole.len() + fraction.len() - trailing).skip(leading);
+    while let Some(high) = digits.next() {
+        out.push((high * 10 + digits.next().unwrap_or(0) + 1) ^ mask);
+    }
+    out.push(mask);
+}
