@@ -279,11 +279,6 @@ pub(super) fn check_indexable(table: &Table, id: ColumnId) -> Result<()> {
     Ok(())
 }
 
-/// Returns true if a column of one type can reference a column of the other, by a foreign key or for co-location.
-pub(super) fn can_reference(child: &SqlType, parent: &SqlType) -> bool {
-    child.base().arrow() == parent.base().arrow()
-}
-
 /// Returns the type in which a derived table stores the column that references its parent, if the types are compatible.
 /// The column is exact only if the parent's is, because both must order and hash their values alike.
 pub(super) fn derived_column_type(declared: SqlType, parent: SqlType) -> Option<SqlType> {
@@ -292,7 +287,7 @@ pub(super) fn derived_column_type(declared: SqlType, parent: SqlType) -> Option<
     }
     let is_jsonb = |ty: &SqlType| [SqlType::Jsonb, SqlType::Array(Box::new(SqlType::Jsonb))].contains(&ty.base());
     match parent {
-        _ if !can_reference(&declared, &parent) => None,
+        _ if declared.base().arrow() != parent.base().arrow() => None,
         // Exact `jsonb` values are not ordered by their text.
         SqlType::Exact(_) => (is_jsonb(&declared) == is_jsonb(&parent)).then_some(declared),
         _ => Some(declared.base()).filter(|base| base.to_string() == declared.to_string()),

@@ -6,7 +6,7 @@
 use super::create::duplicate_constraint_error;
 use super::{limits, names};
 use crate::catalog::{Catalog, Deferral, ForeignKey, NewForeignKey, NewIndex, ReferentialAction, Table};
-use crate::{ColumnId, Error, ErrorKind, Fragmentation, RelationId, Result};
+use crate::{ColumnId, Error, ErrorKind, Fragmentation, RelationId, Result, SqlType};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -87,7 +87,7 @@ impl Catalog {
             else {
                 continue;
             };
-            if !super::create::can_reference(&c.ty, &p.ty) {
+            if !can_reference(&c.ty, &p.ty) {
                 return Err(Error::new(
                     ErrorKind::DatatypeMismatch,
                     format!("foreign key constraint \"{name}\" cannot be implemented"),
@@ -217,4 +217,12 @@ pub(super) fn is_derivation_key(table: &Table, key: &ForeignKey) -> bool {
         Fragmentation::Derived { parent, column, parent_column, direct: false }
             if key.parent == parent && key.columns == [column] && key.parent_columns == [parent_column]
     )
+}
+
+/// Returns true if a foreign key can connect columns of these types. Values are converted only to and from exact types.
+fn can_reference(child: &SqlType, parent: &SqlType) -> bool {
+    match (child.base(), parent.base()) {
+        (SqlType::Numeric(_), SqlType::Numeric(_)) if child.is_exact() || parent.is_exact() => true,
+        (child, parent) => child.arrow() == parent.arrow(),
+    }
 }

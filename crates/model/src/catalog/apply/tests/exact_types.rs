@@ -19,7 +19,7 @@ fn exact_column_needs_format_7_until_it_is_dropped() {
 }
 
 #[test]
-fn foreign_key_connects_an_exact_type_only_with_its_base_type() {
+fn foreign_key_connects_an_exact_type_only_with_the_same_kind_of_type() {
     let mut script = Script::new();
     script.create(keyed("parent", NUMERIC));
     let child = |ty| with_foreign_key(keyed("child", ty), new_foreign_key(&["id"], "parent", &["id"]));
@@ -27,7 +27,7 @@ fn foreign_key_connects_an_exact_type_only_with_its_base_type() {
         let result = script.catalog.apply(&CatalogCommand::CreateTable(Box::new(child(ty))));
         assert_eq!(result.err().map(|error| error.kind()), Some(ErrorKind::DatatypeMismatch));
     }
-    script.create(child(SqlType::Numeric(None)));
+    script.create(child(SqlType::Numeric(Some((6, 3)))));
 }
 
 #[test]
