@@ -181,7 +181,7 @@ pub(super) async fn load(
         }
     }
     client.close().await;
-    term::eprint_line(format_args!("{}: {} files", directory.display(), term::thousands(count)));
+    term::eprint_line(format_args!("{}: {}", directory.display(), super::progress::counted(count, "file")));
     Ok(())
 }
 

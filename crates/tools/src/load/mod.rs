@@ -41,7 +41,7 @@ use interrupt::Interrupt;
 use layout::TableColumn;
 use numbers::{DecimalSeparator, ThousandsSeparator};
 use pipeline::{Counters, Loader, Reject, RejectSink};
-use progress::{Measure, Progress};
+use progress::{Measure, Progress, counted};
 use reader::{ReadResult, Reader};
 use rejects::RejectFile;
 use report::LoadReport;
@@ -360,7 +360,8 @@ async fn load_file(
     }
     if rejected > args.max_errors {
         term::eprint_error(format_args!(
-            "{file_name}: stopped after {rejected} rejected rows (--max-errors {})",
+            "{file_name}: stopped after {} (--max-errors {})",
+            counted(rejected, "rejected row"),
             args.max_errors
         ));
         if untried > 0 {

@@ -56,7 +56,7 @@ impl Progress {
             loop {
                 ticks.tick().await;
                 let rows = task_counters.loaded.load(Ordering::Relaxed);
-                let message = format!("{} rows, {}/s", term::thousands(rows), rate(rows, started_at.elapsed()));
+                let message = format!("{}, {}/s", counted(rows, "row"), rate(rows, started_at.elapsed()));
                 if hidden {
                     term::eprint_line(format_args!("{label}: {message}"));
                     continue;
@@ -77,8 +77,13 @@ impl Progress {
         self.bar.finish_and_clear();
         let elapsed = self.started_at.elapsed();
         let rows = self.counters.loaded.load(Ordering::Acquire);
-        format!("{} rows in {:.2} s ({} rows/s)", term::thousands(rows), elapsed.as_secs_f64(), rate(rows, elapsed))
+        format!("{} in {:.2} s ({} rows/s)", counted(rows, "row"), elapsed.as_secs_f64(), rate(rows, elapsed))
     }
+}
+
+/// Formats a count with its noun, as in `1 row` and `1,000 rows`.
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", term::thousands(count), if count == 1 { "" } else { "s" })
 }
 
 fn rate(rows: u64, elapsed: Duration) -> String {
