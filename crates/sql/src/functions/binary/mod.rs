@@ -26,6 +26,9 @@ pub(super) fn register(registry: &mut Registry) {
         "sha256_bytea" (data: &[u8]) => Sha256::digest(data).to_vec();
         "sha384_bytea" (data: &[u8]) => Sha384::digest(data).to_vec();
         "sha512_bytea" (data: &[u8]) => Sha512::digest(data).to_vec();
+        "boolsend" | "int2send" | "int4send" | "int8send" | "float4send" | "float8send" | "numeric_send" | "textsend"
+            | "byteasend" | "uuid_send" | "date_send" | "timestamp_send" | "timestamptz_send" (value: &Datum) =>
+            binary_format(value);
         "gen_random_bytes" (count: i32) => random_bytes(count, call.environment)?;
         "gen_random_uuid" () => random_uuid(call.environment);
         "uuid_extract_timestamp" (uuid: Uuid) => uuid.unix_micros().map(TimestampTz::from_unix_micros);
@@ -34,6 +37,12 @@ pub(super) fn register(registry: &mut Registry) {
     bytes::register(registry);
     character_set::register(registry);
     encoding::register(registry);
+}
+
+fn binary_format(value: &Datum) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    value.encode(&mut bytes);
+    bytes
 }
 
 fn md5_hex(data: &[u8]) -> String {
