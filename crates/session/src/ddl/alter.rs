@@ -1,6 +1,7 @@
 //! Binds ALTER TABLE and ALTER MATERIALIZED VIEW.
 //!
-//! Invariant: a change applies to all fragments of a table, with or without ONLY.
+//! Invariants: a change applies to all fragments of a table, with or without ONLY. Each action sees the effects of the
+//! earlier ones.
 
 use super::names::wrong_kind;
 use super::steps::CatalogPreview;
@@ -11,6 +12,7 @@ use super::{
 use atoll_model::{Catalog, CatalogCommand, Error, NamedObject, Result, Table, TableChange};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{AlterObject, AlterTable, ObjectAction, ObjectKind, Phrase, TableAction};
+use std::sync::Arc;
 
 const TAG: &str = "ALTER TABLE";
 
@@ -26,11 +28,11 @@ pub(super) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
         return Ok(BoundDdl::skipped_missing(TAG, &name));
     }
     let only_sets_options = actions.iter().all(|action| matches!(action, TableAction::SetOptions(_)));
-    let table = find_table(binder.catalog, &name, only_sets_options)?;
     let mut bound = BoundDdl::empty(TAG);
     let mut preview = CatalogPreview::new(binder.catalog);
     for action in actions {
-        bind_action(binder, table, action, &mut preview, &mut bound)?;
+        let table = Arc::clone(find_table(preview.after(&bound)?, &name, only_sets_options)?);
+        bind_action(binder, &table, action, &mut preview, &mut bound)?;
     }
     Ok(bound)
 }
@@ -60,7 +62,7 @@ pub(super) fn alter_object(catalog: &Catalog, alter: &AlterObject) -> Result<Bou
     Ok(BoundDdl::single(TAG, CatalogCommand::AlterTable { table: name, change }))
 }
 
-fn find_table<'c>(catalog: &'c Catalog, name: &str, may_be_materialized: bool) -> Result<&'c Table> {
+fn find_table<'c>(catalog: &'c Catalog, name: &str, may_be_materialized: bool) -> Result<&'c Arc<Table>> {
     match (catalog.names.get(name), catalog.table(name)) {
         (None, _) => Err(undefined_table(name)),
         (Some(NamedObject::Fragment(_)), _) => {

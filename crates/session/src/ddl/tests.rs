@@ -166,11 +166,13 @@ fn views_store_the_columns_of_a_star() -> Result<()> {
 }
 
 #[test]
-fn constraints_see_earlier_actions_of_their_statement() -> Result<()> {
+fn actions_see_earlier_actions_of_their_statement() -> Result<()> {
     let mut catalog = Catalog::initial();
     run(&mut catalog, "CREATE TABLE t (a int); ALTER TABLE t ADD b int, ADD CHECK (b > 0), ADD PRIMARY KEY (a)")?;
     let table = catalog.table("t").expect("the table exists");
     assert_eq!((table.position_of("b"), table.checks[0].name.as_str()), (Some(1), "t_b_check"));
+    run(&mut catalog, "ALTER TABLE t DROP b, ADD IF NOT EXISTS b text, ALTER b SET DEFAULT 'x'")?;
+    assert_eq!(catalog.table("t").expect("the table exists").columns[1].default.as_deref(), Some("'x'"));
     Ok(())
 }
 
