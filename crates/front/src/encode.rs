@@ -6,6 +6,7 @@
 use crate::cells::{Cell, List, item_type};
 use atoll_model::text::{self, Inet, Interval};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Zone};
+use atoll_ports::session::ResultColumn;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::types::{Datum, Settings};
 
@@ -129,7 +130,7 @@ pub(crate) fn write_binary(ty: &SqlType, cell: Cell<'_>, zone: &Zone, out: &mut 
 ///
 /// # Errors
 /// The input errors of the type.
-pub(crate) fn write_binary_from_text(oid: u32, text: &str, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {
+fn write_binary_from_text(oid: u32, text: &str, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {
     let ty = TypeId::from_oid(oid).ok_or_else(|| Error::internal(format!("result column has unknown type {oid}")))?;
     Datum::parse(text, &ty.into(), &Settings::with_zone(zone)?)?.encode(out);
     Ok(())
@@ -252,7 +253,7 @@ fn write_elements(
 ///
 /// # Errors
 /// 22003 if a value is out of range for an OID.
-pub(crate) fn write_oids(cell: Cell<'_>, out: &mut Vec<u8>) -> Result<()> {
+fn write_oids(cell: Cell<'_>, out: &mut Vec<u8>) -> Result<()> {
     let items = match cell {
         Cell::List(items) => items,
         scalar => return write_oid(scalar, out),
@@ -289,7 +290,7 @@ fn put_i32(n: usize, out: &mut Vec<u8>) {
 }
 
 /// Writes the output of `body`, prefixed with its length.
-pub(crate) fn write_length_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
+fn write_length_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>) -> Result<()>) -> Result<()> {
     let length_offset = out.len();
     out.extend_from_slice(&[0; 4]);
     body(out)?;
@@ -299,21 +300,31 @@ pub(crate) fn write_length_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Ve
     Ok(())
 }
 
-/// Writes a DataRow field: the length followed by the value, or a length of -1 for NULL.
+/// Writes a field of a DataRow or of binary COPY: the length followed by the value, or a length of -1 for NULL.
 ///
 /// # Errors
 /// See [`write_binary`].
 #[inline]
-pub(crate) fn write_field(ty: &SqlType, cell: Cell<'_>, format: Format, zone: &Zone, out: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn write_field(
+    column: &ResultColumn,
+    cell: Cell<'_>,
+    format: Format,
+    zone: &Zone,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     if let Cell::Null = cell {
         out.extend_from_slice(&(-1i32).to_be_bytes());
         return Ok(());
     }
-    write_length_prefixed(out, |out| match format {
-        Format::Text => {
-            write_text(ty, cell, zone, out);
+    if column.is_oid && format == Format::Binary {
+        return write_oids(cell, out);
+    }
+    write_length_prefixed(out, |out| match (format, column.text_of_type, cell) {
+        (Format::Text, ..) => {
+            write_text(&column.ty, cell, zone, out);
             Ok(())
         }
-        Format::Binary => write_binary(ty, cell, zone, out),
+        (Format::Binary, Some(oid), Cell::Text(text)) => write_binary_from_text(oid, text, zone, out),
+        (Format::Binary, ..) => write_binary(&column.ty, cell, zone, out),
     })
 }

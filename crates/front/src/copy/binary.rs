@@ -37,7 +37,7 @@ pub(crate) fn write_row<'a>(
 ) -> Result<()> {
     out.extend_from_slice(&(columns.len() as u16).to_be_bytes());
     for (column, cell) in columns.iter().zip(cells) {
-        write_field(&column.ty, cell, Format::Binary, &Zone::UTC, out)?;
+        write_field(column, cell, Format::Binary, &Zone::UTC, out)?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@
 
 use super::frontend::Formats;
 use crate::cells::Cell;
-use crate::encode::{Format, write_binary_from_text, write_field, write_length_prefixed, write_oids};
+use crate::encode::{Format, write_field};
 use atoll_model::{Error, ErrorKind, Result, SqlType, Zone};
 use atoll_ports::session::{CopyFormat, Notice, ResultColumn, TransactionStatus};
 use std::borrow::Cow;
@@ -201,14 +201,7 @@ pub(super) fn data_row<'a>(
     let length_offset = begin_message(out, b'D');
     out.extend_from_slice(&(columns.len() as u16).to_be_bytes());
     for (i, (cell, column)) in cells.zip(columns).enumerate() {
-        let written = if column.is_oid && formats.of(i) == Format::Binary {
-            write_oids(cell, out)
-        } else if let (Some(oid), Cell::Text(text), Format::Binary) = (column.text_of_type, cell, formats.of(i)) {
-            write_length_prefixed(out, |out| write_binary_from_text(oid, text, zone, out))
-        } else {
-            write_field(&column.ty, cell, formats.of(i), zone, out)
-        };
-        if let Err(error) = written {
+        if let Err(error) = write_field(column, cell, formats.of(i), zone, out) {
             out.truncate(length_offset - 1);
             return Err(error);
         }
