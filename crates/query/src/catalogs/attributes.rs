@@ -11,6 +11,7 @@ use atoll_sql::algebra;
 use atoll_sql::catalog::TypeId;
 use atoll_sql::syntax::quote_identifier;
 use atoll_sql::types::Type;
+use std::collections::HashSet;
 
 const ATTRIBUTE: &str = "attrelid:oid attname:name atttypid:oid attstattarget:int4 attlen:int2 attnum:int2 \
     attndims:int4 attcacheoff:int4 atttypmod:int4 attbyval:bool attalign:char attstorage:char attcompression:char \
@@ -77,7 +78,7 @@ impl<'a> Attribute<'a> {
         }
     }
 
-    fn row(&self, relation: u32, number: i16) -> Row {
+    fn row(&self, relation: u32, number: i16, is_inherited: bool) -> Row {
         let info = self.ty.id.info();
         vec![
             o(relation),
@@ -99,8 +100,8 @@ impl<'a> Attribute<'a> {
             t(if self.is_identity() { "a" } else { "" }),
             t(""),
             b(false),
-            b(true),
-            Value::Int4(0),
+            b(!is_inherited),
+            Value::Int4(is_inherited.into()),
             o(types::collation(info)),
             Value::Null,
             Value::Null,
@@ -112,8 +113,11 @@ impl<'a> Attribute<'a> {
 
 fn attributes(cx: &Context<'_>) -> Vec<Row> {
     let mut rows = vec![];
+    let fragments: HashSet<u32> =
+        cx.user_tables().flat_map(|table| &table.fragments).map(|fragment| fragment.id.0).collect();
     let mut add = |relation: u32, columns: &[Attribute<'_>]| {
-        rows.extend((1..).zip(columns).map(|(number, column)| column.row(relation, number)));
+        let is_inherited = fragments.contains(&relation);
+        rows.extend((1..).zip(columns).map(|(number, column)| column.row(relation, number, is_inherited)));
     };
     for table in cx.user_tables() {
         let columns = Attribute::of_table(table);

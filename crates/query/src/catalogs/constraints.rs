@@ -113,7 +113,7 @@ fn constraints(s: &Context<'_>) -> Vec<Row> {
                 t(matching),
                 b(true),
                 Value::Int4(0),
-                b(true),
+                b(kind != "c"),
                 Value::Array(columns),
                 foreign.map_or(Value::Null, |(key, p)| Value::Array(attnums(p, &key.parent_columns))),
                 Value::Null,

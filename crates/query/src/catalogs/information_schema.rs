@@ -1,6 +1,7 @@
 //! The `information_schema` views.
 
 use super::attributes::Attribute;
+use super::relations::{is_identity_sequence, sequence_type};
 use super::table::{Context, Declaration, optional_text, t, table};
 use crate::datums;
 use crate::system::definitions as def;
@@ -215,13 +216,15 @@ pub(super) fn tables() -> Vec<Declaration> {
                 s.catalog
                     .sequences
                     .values()
+                    .filter(|q| !is_identity_sequence(s, q))
                     .map(|q| {
+                        let ty = sequence_type(s, q);
                         vec![
                             t("atoll"),
                             t("public"),
                             t(&q.name),
-                            t("bigint"),
-                            Value::Int4(64),
+                            t(ty.sql_name),
+                            Value::Int4(8 * i32::from(ty.length)),
                             Value::Int4(2),
                             Value::Int4(0),
                             t(q.start.to_string()),

@@ -3,7 +3,8 @@
 use super::table::{Context, Declaration, b, empty, o, optional_text, t, table, texts};
 use crate::system::acl;
 use crate::system::definitions as def;
-use atoll_model::{Generated, RelationId, Row, Securable, Table, Value};
+use atoll_model::{Column, Generated, RelationId, Row, Securable, Sequence, SqlType, Table, Value};
+use atoll_sql::catalog::{TypeId, TypeInfo};
 use std::collections::HashSet;
 
 const CLASS: &str = "oid:oid relname:name relnamespace:oid reltype:oid reloftype:oid relowner:oid relam:oid \
@@ -64,7 +65,7 @@ pub(super) fn tables() -> Vec<Declaration> {
                     .map(|q| {
                         vec![
                             o(q.id.0),
-                            o(20),
+                            o(sequence_type(s, q).id.oid()),
                             Value::Int8(q.start),
                             Value::Int8(q.increment),
                             Value::Int8(q.max),
@@ -86,9 +87,7 @@ pub(super) fn tables() -> Vec<Declaration> {
                     .filter_map(|q| {
                         let (table, column) = q.owned_by?;
                         let table = s.catalog.tables.get(&table)?;
-                        let owning_column = table.columns.iter().find(|c| c.id == column)?;
-                        let kind =
-                            if matches!(owning_column.generated, Some(Generated::Always(_))) { "i" } else { "a" };
+                        let kind = if is_identity_sequence(s, q) { "i" } else { "a" };
                         let number = i32::from(def::attnum(table, column)?);
                         Some(vec![
                             o(1259),
@@ -112,6 +111,26 @@ pub(super) fn tables() -> Vec<Declaration> {
         empty("pg_description", "objoid:oid classoid:oid objsubid:int4 description:text"),
         empty("pg_shdescription", "objoid:oid classoid:oid description:text"),
     ]
+}
+
+/// Returns the serial or identity column that owns a sequence.
+fn owning_column<'a>(s: &Context<'a>, sequence: &Sequence) -> Option<&'a Column> {
+    let (table, column) = sequence.owned_by?;
+    s.catalog.tables.get(&table)?.columns.iter().find(|candidate| candidate.id == column)
+}
+
+/// Returns the type of a sequence. The catalog does not store it, so it is that of the owning column, or `bigint`.
+pub(super) fn sequence_type(s: &Context<'_>, sequence: &Sequence) -> &'static TypeInfo {
+    match owning_column(s, sequence).map(|column| &column.ty) {
+        Some(SqlType::Int2) if sequence.max <= i64::from(i16::MAX) => TypeId::INT2.info(),
+        Some(SqlType::Int4) if sequence.max <= i64::from(i32::MAX) => TypeId::INT4.info(),
+        _ => TypeId::INT8.info(),
+    }
+}
+
+/// Returns true for the sequence of a GENERATED ALWAYS column.
+pub(super) fn is_identity_sequence(s: &Context<'_>, sequence: &Sequence) -> bool {
+    owning_column(s, sequence).is_some_and(|column| matches!(column.generated, Some(Generated::Always(_))))
 }
 
 /// Returns the row, byte and modification counts of a table.

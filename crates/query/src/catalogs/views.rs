@@ -1,6 +1,6 @@
 //! The convenience views of `pg_catalog`: `pg_tables`, `pg_views`, `pg_indexes` and others.
 
-use super::relations::{table_size, tables_with_triggers};
+use super::relations::{sequence_type, table_size, tables_with_triggers};
 use super::table::{Declaration, b, o, t, table};
 use crate::system::definitions as def;
 use atoll_model::{Row, Value};
@@ -89,7 +89,7 @@ pub(super) fn tables() -> Vec<Declaration> {
                             t("public"),
                             t(&q.name),
                             t(s.catalog.owner_of(q.id)),
-                            t("bigint"),
+                            t(sequence_type(s, q).sql_name),
                             Value::Int8(q.start),
                             Value::Int8(q.min),
                             Value::Int8(q.max),
