@@ -102,7 +102,7 @@ pub(super) fn result_type(ty: &Type, exact_types: bool) -> Option<SqlType> {
 }
 
 fn stored_type(ty: &Type) -> Option<SqlType> {
-    if let Some(id) = ty.id.element() {
+    if let Some(id) = ty.id.element().filter(|element| element.array() == Some(ty.id)) {
         return Some(array_of(&stored_type(&Type { id, ..ty.clone() })?));
     }
     let stored = datums::stored_type(ty);
@@ -111,7 +111,7 @@ fn stored_type(ty: &Type) -> Option<SqlType> {
     }
     stored.or_else(|| match ty.id.info().name {
         "oid" | "xid" => Some(SqlType::Int8),
-        "bpchar" | "char" | "name" | "aclitem" | "pg_node_tree" => Some(SqlType::Text),
+        "bpchar" | "char" | "name" | "aclitem" | "pg_node_tree" | "int2vector" | "oidvector" => Some(SqlType::Text),
         name => name.starts_with("reg").then_some(SqlType::Text),
     })
 }
