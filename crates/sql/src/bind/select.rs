@@ -14,6 +14,10 @@ use std::mem;
 
 pub(super) fn bind(b: &mut Binder<'_>, query: &tree::Query, select: &tree::Select) -> Result<Output> {
     if let Some(into) = &select.into {
+        if b.scopes.level() == 1 {
+            let error = error_at(into.table.position, ErrorKind::NotSupported, "SELECT ... INTO is not supported");
+            return Err(error.hint("Use CREATE TABLE AS instead."));
+        }
         return Err(error_at(into.table.position, ErrorKind::Syntax, "SELECT ... INTO is not allowed here"));
     }
     b.scopes.current().matches_expressions = !select.group_by.is_empty() || select.distinct.is_some();
