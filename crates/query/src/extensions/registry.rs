@@ -12,12 +12,9 @@ pub(super) const RANGE_OID: u32 = 15_000;
 const FIRST_AGGREGATE_OID: u32 = 15_001;
 const FIRST_SCALAR_OID: u32 = 15_100;
 
-/// PostgreSQL's functions for which DataFusion has further overloads, such as `round(float8, integer)`.
-#[rustfmt::skip]
-const OVERLOADED: [&str; 15] = [
-    "array_cat", "array_length", "date_bin", "encode", "log", "make_date", "round", "sha224", "sha256", "sha384",
-    "sha512", "to_date", "to_hex", "to_timestamp", "trunc",
-];
+/// PostgreSQL's functions for which DataFusion has further overloads, such as `sha256(text)`.
+const OVERLOADED: [&str; 10] =
+    ["array_cat", "date_bin", "encode", "log", "make_date", "sha224", "sha256", "sha384", "sha512", "to_hex"];
 
 /// Functions that only DataFusion's planner can evaluate.
 #[rustfmt::skip]

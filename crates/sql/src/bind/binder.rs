@@ -50,7 +50,7 @@ impl<'a> Binder<'a> {
             scopes: Scopes::default(),
             columns: Columns::default(),
             parameters: Parameters {
-                uses: parameters.iter().map(|ty| usize::from(ty.is_some())).collect(),
+                declared: parameters.iter().map(Option::is_some).collect(),
                 types: parameters.iter().map(|ty| ty.unwrap_or(TypeId::UNKNOWN)).collect(),
             },
             accesses: Vec::new(),
@@ -212,15 +212,14 @@ impl Columns {
 
 /// The types of the parameters. A type is `unknown` until a use of the parameter determines it.
 pub(super) struct Parameters {
-    /// The number of references to each parameter so far, plus one if the client declared its type.
-    uses: Vec<usize>,
+    declared: Vec<bool>,
     types: Vec<TypeId>,
 }
 
 impl Parameters {
-    /// Returns true if a parameter can have its type from a declaration or from another reference.
-    pub fn is_shared(&self, index: usize) -> bool {
-        self.uses[index] > 1
+    /// Returns true if the client declared the type of the parameter with the given index.
+    pub fn is_declared(&self, index: usize) -> bool {
+        self.declared.get(index) == Some(&true)
     }
 
     /// Returns a reference to `$number`.
@@ -230,8 +229,6 @@ impl Parameters {
             return Err(error_at(position, ErrorKind::UndefinedParameter, format!("there is no parameter ${number}")));
         }
         self.types.resize(self.types.len().max(count), TypeId::UNKNOWN);
-        self.uses.resize(self.types.len(), 0);
-        self.uses[count - 1] += 1;
         Ok(Expr::new(ExprKind::Parameter(count - 1), self.types[count - 1], position))
     }
 

@@ -16,7 +16,7 @@ use atoll_model::Result;
 const STRINGS: &[TypeId] = &[TypeId::TEXT, TypeId::VARCHAR, TypeId::BPCHAR];
 
 /// The types that can stand for another type, in the order in which they are tried. `unknown` stands for any type.
-const SUBSTITUTIONS: [(&[TypeId], TypeId); 7] = [
+const SUBSTITUTIONS: [(&[TypeId], TypeId); 9] = [
     (STRINGS, TypeId::UNKNOWN),
     (&[TypeId::INT8], TypeId::INT4),
     (&[TypeId::OID, TypeId::XID8], TypeId::INT8),
@@ -24,9 +24,11 @@ const SUBSTITUTIONS: [(&[TypeId], TypeId); 7] = [
     (&[TypeId::JSON, TypeId::TEXT, TypeId::VARCHAR], TypeId::JSONB),
     (&[TypeId::JSONB], TypeId::TEXT),
     (&[TypeId::JSONB, TypeId::TEXT, TypeId::VARCHAR], TypeId::JSON),
+    (&[TypeId::UNKNOWN], TypeId::TEXT),
+    (&[TypeId::UNKNOWN], TypeId::JSON),
 ];
 
-fn is_enabled(b: &Binder<'_>) -> bool {
+pub(super) fn is_enabled(b: &Binder<'_>) -> bool {
     b.schema.extensions().is_some()
 }
 
@@ -35,9 +37,9 @@ fn is_string(ty: TypeId) -> bool {
     STRINGS.contains(&ty.element().unwrap_or(ty))
 }
 
-/// Returns true for a parameter that another of its uses made a string, or the client, as JDBC's `setString` does.
+/// Returns true for a parameter that the client declared as a string, as JDBC's `setString` does for any value.
 pub(super) fn is_string_parameter(b: &Binder<'_>, expr: &Expr) -> bool {
-    matches!(expr.kind, ExprKind::Parameter(index) if b.parameters.is_shared(index)) && is_string(expr.ty.id)
+    matches!(expr.kind, ExprKind::Parameter(index) if b.parameters.is_declared(index)) && is_string(expr.ty.id)
 }
 
 /// Returns each list of types that a substitution makes of `actual`, applied to the first operand or to all.
@@ -125,7 +127,8 @@ pub(super) fn assignable(b: &mut Binder<'_>, mut value: Expr, target: TypeId) ->
 /// Returns a cast that PostgreSQL lacks.
 pub(super) fn cast_method(b: &Binder<'_>, source: TypeId, target: TypeId) -> Option<CastMethod> {
     let is_number = matches!(target, TypeId::INT4 | TypeId::INT8 | TypeId::NUMERIC | TypeId::FLOAT8);
-    (matches!(source, TypeId::OID | TypeId::XID8) && is_number && is_enabled(b)).then_some(CastMethod::ViaText)
+    (matches!(source, TypeId::OID | TypeId::XID8 | TypeId::JSON | TypeId::JSONB) && is_number && is_enabled(b))
+        .then_some(CastMethod::ViaText)
 }
 
 /// Converts a parameter to `ty` after another use has given it a different type, as in `VALUES ($1, $1)`.
@@ -139,20 +142,18 @@ pub(super) fn second_use(b: &mut Binder<'_>, parameter: &Expr, ty: &Type) -> Res
 }
 
 /// Makes the result columns of a query available to [`output_column`].
-pub(super) fn declare_outputs(b: &mut Binder<'_>, query: &tree::Query, select: &tree::Select, targets: &[Target]) {
-    if !is_enabled(b) || (select.having.is_none() && select.group_by.is_empty() && query.order_by.is_empty()) {
+pub(super) fn declare_outputs(b: &mut Binder<'_>, select: &tree::Select, targets: &[Target]) {
+    if !is_enabled(b) || (select.having.is_none() && select.group_by.is_empty()) {
         return;
     }
-    let has_alias = |target: &&Target| select.targets.iter().any(|item| item.alias.as_ref() == Some(&target.name));
-    let outputs = targets.iter().filter(has_alias).map(|target| (target.name.clone(), target.expr.clone()));
+    let outputs = targets.iter().map(|target| (target.name.clone(), target.expr.clone()));
     b.scopes.current().outputs = outputs.collect();
 }
 
-/// Binds a name that is no input column as an alias of the select list, within HAVING, GROUP BY or ORDER BY.
+/// Binds a name that is no input column as an alias of the select list, within HAVING or GROUP BY.
 pub(super) fn output_column(b: &mut Binder<'_>, name: &str) -> Result<Option<Expr>> {
     let scope = b.scopes.current();
     let forbidden: &[Role] = match scope.clause {
-        Clause::OrderBy => &[],
         Clause::Having => &[Role::Window, Role::Set],
         Clause::GroupBy => &[Role::Window, Role::Aggregate],
         _ => return Ok(None),

@@ -6,7 +6,7 @@ use super::binder::{Binder, Role, error_at};
 use super::clause::{self, Clause};
 use super::query::{Output, Target};
 use super::set_calls::{self, Stages};
-use super::{coerce, operator};
+use super::{coerce, lenient, operator};
 use crate::algebra::{ColumnId, Expr, Limit, Order, Relation, RowLock, SortKey};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ExprKind as Syntax, Literal, Name, SortDirection};
@@ -63,7 +63,9 @@ fn result_column(b: &Binder<'_>, clause: Clause, key: &tree::Expr, targets: &[Ta
                 format!("{} position {number} is not in select list", clause.name()),
             ),
         },
-        Syntax::Literal(_) => error(ErrorKind::Syntax, format!("non-integer constant in {}", clause.name())),
+        Syntax::Literal(_) if !lenient::is_enabled(b) => {
+            error(ErrorKind::Syntax, format!("non-integer constant in {}", clause.name()))
+        }
         _ => Ok(None),
     }
 }

@@ -116,7 +116,7 @@ pub(super) struct QueryScope {
     pub isolated: bool,
     /// True if the query matches expressions with each other, so that subqueries need a digest.
     pub matches_expressions: bool,
-    /// The result columns with an alias, if later clauses may use them within expressions.
+    /// The result columns, if later clauses may use them within expressions.
     pub outputs: Vec<(Name, Expr)>,
     pub clause: Clause,
     pub common_tables: Vec<CommonTableEntry>,

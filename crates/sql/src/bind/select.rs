@@ -25,7 +25,7 @@ pub(super) fn bind(b: &mut Binder<'_>, query: &tree::Query, select: &tree::Selec
     window::declare(b, &select.windows)?;
     let mut targets = clause::within(b, Clause::SelectList, |b| constructor::target_list(b, &select.targets))?;
     let visible = targets.len();
-    lenient::declare_outputs(b, query, select, &targets);
+    lenient::declare_outputs(b, select, &targets);
     let filter = clause::condition(b, Clause::Where, select.filter.as_ref())?;
     let having = clause::condition(b, Clause::Having, select.having.as_ref())?;
     let ordering = Ordering::bind(b, query, select.distinct.as_deref(), &mut targets, visible)?;

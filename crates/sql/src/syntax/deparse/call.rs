@@ -6,8 +6,8 @@ use super::expr::Operand;
 use super::special::is_plain;
 use super::{Commas, OperatorName, Quoted, write_if, write_list, write_optional};
 use crate::syntax::tree::{
-    Argument, Expr, ExprKind, Frame, FrameBound, FrameExclusion, FrameUnit, FunctionCall, Over, SortDirection, SortKey,
-    Window,
+    Argument, Expr, ExprKind, Frame, FrameBound, FrameExclusion, FrameUnit, FunctionCall, Literal, Over, SortDirection,
+    SortKey, Window,
 };
 use std::fmt::{self, Display, Formatter};
 
@@ -123,7 +123,17 @@ impl Display for FrameBound<Expr> {
     }
 }
 
-/// A column named `unbounded` needs parentheses.
-fn frame_offset(offset: &Expr) -> Operand<'_> {
-    Operand(offset, matches!(&offset.kind, ExprKind::Column(names) if names.len() == 1 && names[0] == "unbounded"))
+fn frame_offset(offset: &Expr) -> impl Display {
+    fmt::from_fn(move |f| match &offset.kind {
+        ExprKind::Column(names) if names.len() == 1 && names[0] == "unbounded" => Operand(offset, true).fmt(f),
+        // Nodes of earlier releases do not accept a cast here.
+        ExprKind::Cast { operand, target }
+            if matches!(operand.kind, ExprKind::Literal(Literal::String(_)))
+                && target.modifiers.is_empty()
+                && target.to_string() == "interval" =>
+        {
+            write!(f, "interval {operand}")
+        }
+        _ => offset.fmt(f),
+    })
 }

@@ -188,7 +188,7 @@ fn write_cast(f: &mut Formatter<'_>, operand: &Expr, target: &TypeName) -> fmt::
 }
 
 fn write_prefix(f: &mut Formatter<'_>, name: &QualifiedName, operand: &Expr, level: Precedence) -> fmt::Result {
-    let operand = right_of(operand, level);
+    let operand = right_of(operand, Precedence::Sign);
     if level == Precedence::Sign {
         write!(f, "{}{operand}", name.name)
     } else if name.qualifiers.is_empty() && Precedence::of_symbol(&name.name) != Precedence::Other {

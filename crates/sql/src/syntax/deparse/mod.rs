@@ -39,6 +39,8 @@ impl Display for Quoted<'_> {
         match self.0 {
             // NULLS is unreserved, but it is not a name if the next name is FIRST or LAST.
             "nulls" => f.write_str("\"nulls\""),
+            // Nodes of earlier releases read TOP after SELECT as a keyword.
+            "top" => f.write_str("\"top\""),
             name => f.write_str(&quote_identifier(name)),
         }
     }

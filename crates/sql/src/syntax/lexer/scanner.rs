@@ -254,8 +254,9 @@ impl<'a> Scanner<'a> {
             self.offset += 1;
         }
         // Trailing signs are separate tokens, as in `a=-1`, unless the operator has a nonstandard character.
+        // PostgreSQL reads `!=-` as one operator, which does not exist.
         let run = &text[start..self.offset];
-        if run.bytes().all(|byte| b"+-*/<>=".contains(&byte)) {
+        if run == "!=-" || run.bytes().all(|byte| b"+-*/<>=".contains(&byte)) {
             self.signs_end = self.offset;
             self.offset = start + run.trim_end_matches(['+', '-']).len().max(1);
         }

@@ -219,7 +219,7 @@ impl<'a> Parser<'a> {
     }
 
     pub fn col_id(&mut self) -> Result<Name> {
-        self.name_if(self.at_col_id() || lenient::at_name(self))
+        self.name_if(self.at_col_id() || lenient::at_name(self) || (self.is_lenient() && self.at(Keyword::From)))
     }
 
     pub fn type_function_name(&mut self) -> Result<Name> {
@@ -362,6 +362,11 @@ impl<'a> Parser<'a> {
     /// Returns the current token as it was written.
     pub fn token_text(&self) -> &'a str {
         &self.text[self.token(0).range()]
+    }
+
+    /// Returns true if the token `distance` places after the current one is a string that holds a number.
+    pub fn at_numeric_string_nth(&self, distance: usize) -> bool {
+        matches!(self.peek_nth(distance), TokenKind::String(index) if self.tokens.value(index).parse::<f64>().is_ok())
     }
 
     /// Returns the position of the current token.

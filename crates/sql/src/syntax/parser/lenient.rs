@@ -1,7 +1,7 @@
 //! Syntax beyond PostgreSQL 15's that programs and stored definitions rely on.
 //!
-//! Invariant: these rules apply only in [`Grammar::Lenient`], which is tried after PostgreSQL's grammar has rejected a
-//! text. They produce ordinary trees, whose displayed form is standard.
+//! Invariant: except for [`interval`], these rules apply only in [`Grammar::Lenient`], which is tried after
+//! PostgreSQL's grammar has rejected a text. They produce ordinary trees, whose displayed form is standard.
 
 use super::names::system_name;
 use super::{Parser, constant, select, types};
@@ -43,21 +43,17 @@ pub(super) fn skip_empty_parentheses(p: &mut Parser) {
     }
 }
 
-/// Parses `INTERVAL 3 DAY` or `INTERVAL '3' DAYS`, if that is present.
+/// Parses `INTERVAL '3' DAYS` or `INTERVAL '3' WEEK`, if that is present. This applies in both grammars, because
+/// PostgreSQL would read three seconds with a column label.
 pub(super) fn interval(p: &mut Parser) -> Result<Option<Expr>> {
-    if !p.is_lenient() || !p.at(K::Interval) {
+    if !p.at(K::Interval) || !p.at_nth(2, TokenKind::Word) || !p.at_numeric_string_nth(1) {
         return Ok(None);
     }
-    let has_count = match p.peek_nth(1) {
-        TokenKind::String(_) => p.at_nth(2, TokenKind::Word),
-        kind => matches!(kind, TokenKind::Integer(_) | TokenKind::Number),
-    };
     let is_unit = |unit: &&str| p.at_word_nth(2, unit) || p.at_word_nth(2, &format!("{unit}s"));
-    let Some(unit) = INTERVAL_UNITS.into_iter().find(is_unit).filter(|_| has_count) else { return Ok(None) };
+    let Some(unit) = INTERVAL_UNITS.into_iter().find(is_unit) else { return Ok(None) };
     let position = p.position();
     p.advance();
-    let text = format_smolstr!("{} {}", p.token_text().trim_matches('\''), unit);
-    p.advance();
+    let text = format_smolstr!("{} {}", p.string()?, unit);
     p.advance();
     let operand = constant::implied(p, Literal::String(text), position)?;
     Ok(Some(constant::cast(operand, types::scalar_type(system_name("interval", position), Vec::new()))))

@@ -8,7 +8,6 @@ fn lenient_syntax_has_a_standard_equivalent() {
         ("CREATE TABLE user (end int CHECK (0 < end))", r#"CREATE TABLE "user" ("end" int CHECK (0 < "end"))"#),
         ("SELECT user.id, desc FROM order, user", r#"SELECT "user".id, "desc" FROM "order", "user""#),
         ("SELECT a day, current_timestamp()", "SELECT a AS day, current_timestamp"),
-        ("SELECT a + INTERVAL 3 DAY", "SELECT a + INTERVAL '3 day'"),
         ("SELECT a > 0 = b", "SELECT (a > 0) = b"),
         ("ALTER TABLE t ADD a date DEFAULT b AT TIME ZONE c", "ALTER TABLE t ADD a date DEFAULT (b AT TIME ZONE c)"),
     ] {
@@ -43,5 +42,12 @@ fn errors_do_not_quote_passwords() {
     ] {
         let outcome = parse(text);
         assert!(outcome.is_err() && !format!("{outcome:?}").contains("s3cret"), "{outcome:?}");
+    }
+}
+
+#[test]
+fn displayed_form_suits_earlier_releases() {
+    for text in ["~ (a + 1)", "\"top\"", "sum(a) OVER (RANGE BETWEEN interval '1 day' PRECEDING AND CURRENT ROW)"] {
+        assert_eq!(crate::syntax::parse_expression(text).unwrap().to_string(), text);
     }
 }
