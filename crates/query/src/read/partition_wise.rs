@@ -10,10 +10,10 @@
 use super::join::{key_column, matching_fragment_pairs, origin};
 use super::localize::table_of;
 use super::table::AtollTable;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{NullEquality, Result};
 use datafusion::datasource::provider_as_source;
-use datafusion::logical_expr::{Expr, Join, JoinType, LogicalPlan, Union};
+use datafusion::logical_expr::{Join, JoinType, LogicalPlan, Union};
 use std::sync::Arc;
 
 /// Maximum number of fragment pairs in one join. Each pair costs planning time and memory.
@@ -42,7 +42,7 @@ fn fragment_pairs(join: &Join) -> Option<Vec<(usize, usize)>> {
     if is_mark_join || join.null_aware || join.null_equality != NullEquality::NullEqualsNothing {
         return None;
     }
-    if left.len() < 2 || left.len() != right.len() || left.len() > MAX_PAIRS || join_has_subquery(join) {
+    if left.len() < 2 || left.len() != right.len() || left.len() > MAX_PAIRS {
         return None;
     }
     join.on.iter().find_map(|(l, r)| {
@@ -66,27 +66,6 @@ fn single_scanned_table(plan: &LogicalPlan) -> Option<&AtollTable> {
         LogicalPlan::SubqueryAlias(a) => single_scanned_table(&a.input),
         _ => None,
     }
-}
-
-/// Returns true if the join contains a subquery, which would be evaluated again for each pair.
-fn join_has_subquery(join: &Join) -> bool {
-    let mut has_subquery = false;
-    let mut visit = |node: &LogicalPlan| {
-        node.apply_expressions(|e| {
-            has_subquery |= e.exists(|e| {
-                Ok(matches!(
-                    e,
-                    Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_)
-                ))
-            })?;
-            Ok(TreeNodeRecursion::Continue)
-        })
-    };
-    // The traversals cannot fail, because the closures never do.
-    let _ = join.left.apply(&mut visit);
-    let _ = join.right.apply(&mut visit);
-    let filter = join.filter.iter().any(|e| e.exists(|e| Ok(matches!(e, Expr::ScalarSubquery(_)))).unwrap_or(true));
-    has_subquery || filter
 }
 
 fn union_of_pairwise_joins(join: &Join, pairs: &[(usize, usize)]) -> Result<LogicalPlan> {
