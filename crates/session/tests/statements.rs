@@ -82,7 +82,6 @@ async fn unsupported_session_statements_are_rejected() -> TestResult {
     let (_server, mut client) = server_with_table().await?;
     client.run("PREPARE p (bigint) AS SELECT $1").await?;
     for sql in [
-        "MOVE 1 IN c",
         "EXPLAIN EXECUTE p(1)",
         "CREATE TABLE u AS EXECUTE p(1)",
         "EXECUTE p((SELECT max(id) FROM t))",
@@ -92,5 +91,40 @@ async fn unsupported_session_statements_are_rejected() -> TestResult {
     ] {
         assert_eq!(client.error_sqlstate(sql).await, "0A000", "{sql}");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_savepoint_keeps_its_cursors_and_advisory_locks() -> TestResult {
+    let (server, mut client) = server_with_table().await?;
+    client.run("BEGIN; SAVEPOINT a; DECLARE c CURSOR FOR SELECT 7; SELECT pg_advisory_xact_lock(1)").await?;
+    assert_eq!(client.run("RELEASE a; SAVEPOINT b; ROLLBACK TO b; FETCH c").await?, ["7"]);
+    assert_eq!(server.session("atoll").await?.run("SELECT pg_try_advisory_lock(1)").await?, ["f"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deferrable_mode_lasts_for_a_chain() -> TestResult {
+    let (_server, mut client) = server_with_table().await?;
+    assert_eq!(client.run("BEGIN DEFERRABLE; COMMIT AND CHAIN; SHOW transaction_deferrable").await?, ["on"]);
+    assert_eq!(client.run("ROLLBACK; SHOW transaction_deferrable").await?, ["off"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lastval_follows_setval() -> TestResult {
+    let (_server, mut client) = server_with_table().await?;
+    client.run("CREATE SEQUENCE s; SELECT nextval('s'); SELECT setval('s', 99)").await?;
+    assert_eq!(client.run("SELECT lastval()").await?, ["99"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn move_skips_rows() -> TestResult {
+    let (_server, mut client) = server_with_table().await?;
+    client.run("BEGIN; DECLARE c CURSOR FOR SELECT generate_series(1, 10000)").await?;
+    assert_eq!(client.run("MOVE 9000 IN c; FETCH c").await?, ["9001"]);
+    assert_eq!(client.run("MOVE ALL IN c").await?, ["MOVE 999"]);
+    assert_eq!(client.error_sqlstate("MOVE BACKWARD 1 IN c").await, "55000");
     Ok(())
 }

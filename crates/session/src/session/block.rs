@@ -131,8 +131,10 @@ impl TransactionBlock {
         let before = self.options();
         let setting = if options.read_consistency != before.read_consistency {
             "atoll.read_consistency"
-        } else if (options.isolation, options.read_only) != (before.isolation, before.read_only) {
+        } else if options.isolation != before.isolation {
             "TRANSACTION ISOLATION LEVEL"
+        } else if options.read_only != before.read_only {
+            if options.read_only { "TRANSACTION READ ONLY" } else { "TRANSACTION READ WRITE" }
         } else {
             return Ok(());
         };

@@ -46,7 +46,7 @@ pub(super) async fn run(
         Statement::Fetch { direction, cursor } => {
             return Ok(Some(make_cancellable(cursors.fetch(cursor, *direction).await?, block)));
         }
-        Statement::Move { .. } => return Err(Error::unsupported("MOVE is not supported").hint("Use FETCH.")),
+        Statement::Move { direction, cursor } => return cursors.skip(cursor, *direction).await.map(Some),
         Statement::CloseCursor(Some(name)) => cursors.close(name).map(|()| "CLOSE CURSOR")?,
         Statement::CloseCursor(None) => {
             cursors.close_all();
@@ -89,7 +89,8 @@ async fn control_transaction(
             if block.current.is_explicit() {
                 block.state.notice("WARNING", "25001", "there is already a transaction in progress");
             } else {
-                block.begin(set::with_modes(block.options(), modes));
+                let options = set::apply_modes(block, modes)?;
+                block.begin(options);
             }
             Ok(if matches!(control, Control::Begin(_)) { "BEGIN" } else { "START TRANSACTION" })
         }
@@ -101,14 +102,24 @@ async fn control_transaction(
                 }
                 block.state.notice("WARNING", "25P01", "there is no transaction in progress");
             }
+            let is_deferrable = *chain && block.settings().get(set::DEFERRABLE)? == "on";
             let committed = end_transaction(block, cursors, commit).await?;
             if *chain {
                 block.begin(options);
             }
+            if is_deferrable {
+                set::set_value(block, set::DEFERRABLE, Some("on"), true)?;
+            }
             Ok(if committed { "COMMIT" } else { "ROLLBACK" })
         }
         Control::Savepoint(name) => block.savepoint(name).map(|()| "SAVEPOINT"),
-        Control::Release(name) => block.current.release(name).map(|()| "RELEASE"),
+        Control::Release(name) => {
+            block.current.release(name)?;
+            let remaining = block.current.savepoints();
+            block.state.advisory.release_savepoints(remaining);
+            cursors.release_savepoints(remaining);
+            Ok("RELEASE")
+        }
         Control::RollbackTo(name) => {
             cursors.close_since(block.rollback_to(name).await?);
             Ok("ROLLBACK")

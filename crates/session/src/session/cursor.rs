@@ -1,4 +1,4 @@
-//! Cursors: DECLARE, FETCH and CLOSE.
+//! Cursors: DECLARE, FETCH, MOVE and CLOSE.
 //!
 //! Invariant: a cursor sees the database as of its declaration. As long as only FETCH follows, rows are streamed from
 //! the query. Any other statement may write or take a newer snapshot, so the remaining rows are first materialized, up
@@ -24,6 +24,9 @@ const MAX_CURSORS: usize = 256;
 
 /// Maximum bytes that one cursor may materialize when other statements run.
 const MAX_MATERIALIZED_BYTES: usize = 256 << 20;
+
+/// Number of rows that MOVE holds in memory at a time.
+const SKIP_BATCH_ROWS: usize = 8192;
 
 /// A session's cursors, by name.
 #[derive(Default)]
@@ -107,6 +110,18 @@ impl Cursor {
     }
 }
 
+/// Returns the number of rows that a direction covers, or `None` for all.
+fn row_count(direction: FetchDirection) -> Result<Option<usize>> {
+    match direction {
+        FetchDirection::ForwardAll => Ok(None),
+        FetchDirection::Forward(count @ 0..) | FetchDirection::Relative(count @ 1) => {
+            Ok(Some(count.unsigned_abs() as usize))
+        }
+        _ => Err(Error::new(ErrorKind::NotInPrerequisiteState, "cursor can only scan forward")
+            .hint("All cursors in Atoll are NO SCROLL.")),
+    }
+}
+
 fn undefined_cursor(name: &str) -> Error {
     Error::new(ErrorKind::InvalidCursorName, format!("cursor \"{name}\" does not exist"))
 }
@@ -165,15 +180,9 @@ impl Cursors {
     /// Executes FETCH.
     pub(super) async fn fetch(&mut self, name: &str, direction: FetchDirection) -> Result<Execution> {
         let cursor = self.0.get_mut(name).ok_or_else(|| undefined_cursor(name))?;
-        let (batches, rest) = match direction {
-            FetchDirection::ForwardAll => (cursor.buffered.drain(..).collect(), cursor.unread.take()),
-            FetchDirection::Forward(count @ 0..) | FetchDirection::Relative(count @ 1) => {
-                (cursor.fetch(count.unsigned_abs() as usize).await?, None)
-            }
-            _ => {
-                return Err(Error::new(ErrorKind::NotInPrerequisiteState, "cursor can only scan forward")
-                    .hint("All cursors in Atoll are NO SCROLL."));
-            }
+        let (batches, rest) = match row_count(direction)? {
+            None => (cursor.buffered.drain(..).collect(), cursor.unread.take()),
+            Some(count) => (cursor.fetch(count).await?, None),
         };
         let stream = stream::iter(batches).map(Ok).chain(stream::iter(rest).flatten()).boxed();
         Ok(Execution::Batches {
@@ -182,6 +191,19 @@ impl Cursors {
             stream,
             tag: "FETCH",
         })
+    }
+
+    /// Executes MOVE.
+    pub(super) async fn skip(&mut self, name: &str, direction: FetchDirection) -> Result<Execution> {
+        let cursor = self.0.get_mut(name).ok_or_else(|| undefined_cursor(name))?;
+        let (count, mut skipped) = (row_count(direction)?.unwrap_or(usize::MAX), 0);
+        loop {
+            let batches = cursor.fetch(SKIP_BATCH_ROWS.min(count - skipped)).await?;
+            if batches.is_empty() {
+                return Ok(Execution::Done { tag: "MOVE", rows: Some(skipped as u64) });
+            }
+            skipped += batches.iter().map(RecordBatch::num_rows).sum::<usize>();
+        }
     }
 
     pub(super) fn close(&mut self, name: &str) -> Result<()> {
@@ -195,6 +217,13 @@ impl Cursors {
     /// Closes the cursors that were declared after the savepoint with the given index.
     pub(super) fn close_since(&mut self, savepoint_index: usize) {
         self.0.retain(|_, cursor| cursor.is_committed || cursor.savepoint_depth <= savepoint_index);
+    }
+
+    /// Passes the cursors of released savepoints to the innermost of the `remaining` ones.
+    pub(super) fn release_savepoints(&mut self, remaining: usize) {
+        for cursor in self.0.values_mut() {
+            cursor.savepoint_depth = cursor.savepoint_depth.min(remaining);
+        }
     }
 
     /// Closes cursors at the end of a transaction. Cursors declared WITH HOLD survive a commit.

@@ -9,6 +9,9 @@ use atoll_ports::site::{BranchOptions, Isolation};
 use atoll_query::row;
 use atoll_sql::syntax::tree::{Expr, IsolationLevel, OptionValue, Phrase, Setting, TransactionMode};
 
+/// The setting that shows the DEFERRABLE mode, which has no other effect.
+pub(super) const DEFERRABLE: &str = "transaction_deferrable";
+
 /// Executes SET.
 pub(super) fn set(block: &mut TransactionBlock, setting: &Setting, local: bool) -> Result<()> {
     block.save_settings();
@@ -30,9 +33,8 @@ pub(super) fn set(block: &mut TransactionBlock, setting: &Setting, local: bool) 
             set_value(block, "TimeZone", Some(&hours), local)
         }
         Setting::Transaction(_) if !block.is_open_or_warn("SET TRANSACTION") => Ok(()),
-        Setting::Transaction(modes) => block.set_options(with_modes(block.options(), modes)),
+        Setting::Transaction(modes) => apply_modes(block, modes).and_then(|options| block.set_options(options)),
         Setting::SessionCharacteristics(modes) => modes.iter().try_for_each(|mode| {
-            let switch = |is_on| if is_on { "on" } else { "off" };
             let (name, value) = match *mode {
                 TransactionMode::Isolation(level) => ("default_transaction_isolation", level.keywords()),
                 TransactionMode::ReadOnly(is_on) => ("default_transaction_read_only", switch(is_on)),
@@ -129,8 +131,9 @@ fn interval_to_hours(block: &TransactionBlock, interval: &Expr) -> Result<String
     Ok((offset.micros as f64 / 3.6e9).to_string())
 }
 
-/// Applies the modes of BEGIN or SET TRANSACTION.
-pub(super) fn with_modes(mut options: BranchOptions, modes: &[TransactionMode]) -> BranchOptions {
+/// Applies the modes of BEGIN or SET TRANSACTION to the settings, and returns the transaction's new options.
+pub(super) fn apply_modes(block: &mut TransactionBlock, modes: &[TransactionMode]) -> Result<BranchOptions> {
+    let mut options = block.options();
     for mode in modes {
         match *mode {
             TransactionMode::ReadOnly(read_only) => options.read_only = read_only,
@@ -141,9 +144,12 @@ pub(super) fn with_modes(mut options: BranchOptions, modes: &[TransactionMode]) 
                     IsolationLevel::Serializable => Isolation::Serializable,
                 }
             }
-            // The manual lists this mode as having no effect.
-            TransactionMode::Deferrable(_) => {}
+            TransactionMode::Deferrable(is_on) => block.settings_mut().set_local(DEFERRABLE, Some(switch(is_on)))?,
         }
     }
-    options
+    Ok(options)
+}
+
+fn switch(is_on: bool) -> &'static str {
+    if is_on { "on" } else { "off" }
 }

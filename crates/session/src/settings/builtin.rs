@@ -24,7 +24,7 @@ pub(super) const REPORTED_SETTINGS: [&str; 13] = [
 ];
 
 /// The names and defaults of all built-in settings, including those that have no effect.
-pub(super) const BUILTIN_SETTINGS: [(&str, &str); 104] = [
+pub(super) const BUILTIN_SETTINGS: [(&str, &str); 106] = [
     ("application_name", ""),
     ("atoll.cache_ttl", "tables"),
     ("atoll.executor", "auto"),
@@ -93,6 +93,8 @@ pub(super) const BUILTIN_SETTINGS: [(&str, &str); 104] = [
     ("lc_ctype", "C"),
     ("lc_messages", "C"),
     ("lc_monetary", "C"),
+    ("lc_numeric", "C"),
+    ("lc_time", "C"),
     ("lock_timeout", "30s"),
     ("maintenance_work_mem", "64MB"),
     ("max_identifier_length", "63"),

@@ -49,6 +49,7 @@ pub(super) fn validate(name: &'static str, value: &str, date_style: DateStyle) -
         "TimeZone" => Zone::parse_setting(value).map(|zone| zone.name().to_owned()).map_err(|_| invalid()),
         "DateStyle" => date_style.set(value).map(|style| style.to_string()).ok_or_else(invalid),
         "IntervalStyle" => require_one_of(&["postgres"]),
+        "lc_numeric" | "lc_time" => require_one_of(&["c", "posix", ""]),
         "bytea_output" => require_one_of(&["hex"]),
         "standard_conforming_strings" => require_one_of(&["on", "true", "1", "yes"]).map(|_| "on".into()),
         "atoll.cache_ttl" if lower == "tables" => Ok(lower),

@@ -158,6 +158,13 @@ impl AdvisoryLocks {
             .await;
     }
 
+    /// Passes the locks of released savepoints to the innermost of the `remaining` ones.
+    pub(crate) fn release_savepoints(&self, remaining: usize) {
+        for depth in self.held.lock().locks.iter_mut().filter_map(|hold| hold.savepoint_depth.as_mut()) {
+            *depth = remaining.min(*depth);
+        }
+    }
+
     /// Ends the matching holds and waits for the release, so that the locks are free before the client gets a response.
     async fn release_and_wait(&self, should_end: impl Fn(&LockHold) -> bool) {
         if let Some(release) = self.start_release(should_end) {

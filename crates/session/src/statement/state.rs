@@ -18,8 +18,8 @@ use std::sync::Arc;
 pub(super) struct SequenceValues {
     /// The last value of each sequence.
     pub(super) by_sequence: HashMap<RelationId, i64>,
-    /// The most recent value of any sequence.
-    pub(super) last: Option<i64>,
+    /// The sequence that was advanced last.
+    pub(super) last: Option<RelationId>,
 }
 
 /// The state that a session shares with its statements.

@@ -217,7 +217,7 @@ impl SessionAccess for SessionView {
     fn record_sequence_value(&self, sequence: RelationId, value: i64) {
         let mut values = self.session.sequences.lock();
         values.by_sequence.insert(sequence, value);
-        values.last = Some(value);
+        values.last = Some(sequence);
     }
 
     fn current_value(&self, sequence: &Sequence) -> Result<i64> {
@@ -231,10 +231,10 @@ impl SessionAccess for SessionView {
     }
 
     fn last_value(&self) -> Result<i64> {
-        self.session
-            .sequences
-            .lock()
+        let values = self.session.sequences.lock();
+        values
             .last
+            .and_then(|sequence| values.by_sequence.get(&sequence).copied())
             .ok_or_else(|| Error::new(ErrorKind::NotInPrerequisiteState, "lastval is not yet defined in this session"))
     }
 
