@@ -37,6 +37,8 @@ pub(super) struct Bound {
     pub(super) privilege_check: PrivilegeCheckCache,
     pub(super) stats: StatsSlot,
     pub(super) cache_policy: OnceLock<Option<CachePolicy>>,
+    /// True if the parameters can stand for constants.
+    pub(super) is_valid_template: OnceLock<bool>,
     /// The result of the last rebinding, as long as the plan cache holds it.
     replacement: Mutex<Weak<Bound>>,
 }
@@ -56,6 +58,7 @@ impl Bound {
             privilege_check: PrivilegeCheckCache::default(),
             stats: StatsSlot::default(),
             cache_policy: OnceLock::new(),
+            is_valid_template: OnceLock::new(),
             replacement: Mutex::default(),
         }
     }

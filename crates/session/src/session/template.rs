@@ -68,7 +68,11 @@ impl Templated {
 
 /// Returns false where a parameter may get another type than a constant in its place.
 fn treats_parameters_as_constants(bound: &Bound) -> bool {
-    bound.plan.as_ref().is_some_and(|plan| (0..plan.parameter_types.len()).all(|index| plan.is_sent_as_itself(index)))
+    let Some(plan) = &bound.plan else { return false };
+    *bound.is_valid_template.get_or_init(|| {
+        !atoll_sql::bind::converts_integer_parameter(&plan.algebra.root)
+            && (0..plan.parameter_types.len()).all(|index| plan.is_sent_as_itself(index))
+    })
 }
 
 fn value(constant: &Constant, ty: &SqlType, zone: &Zone) -> Option<Value> {
