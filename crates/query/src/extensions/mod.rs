@@ -30,6 +30,9 @@ impl Extensions for DataFusionFunctions {
         if is_in_from && name == "range" {
             return range::resolve(arguments);
         }
+        if matches!(name, "min" | "max") && arguments.iter().any(|argument| argument.ty.id != TypeId::BYTEA) {
+            return None;
+        }
         let (function, code, parameters, result) = if let Some((function, udf)) = SCALARS.get(name) {
             let (parameters, fields) = signature(udf.as_ref(), arguments)?;
             let constants: Vec<_> = arguments.iter().map(values::text_constant).collect();

@@ -13,8 +13,20 @@ const FIRST_AGGREGATE_OID: u32 = 15_001;
 const FIRST_SCALAR_OID: u32 = 15_100;
 
 /// PostgreSQL's functions for which DataFusion has further overloads, such as `sha256(text)`.
-const OVERLOADED: [&str; 10] =
-    ["array_cat", "date_bin", "encode", "log", "make_date", "sha224", "sha256", "sha384", "sha512", "to_hex"];
+const OVERLOADED: [&str; 12] = [
+    "array_cat",
+    "date_bin",
+    "encode",
+    "log",
+    "make_date",
+    "max",
+    "min",
+    "sha224",
+    "sha256",
+    "sha384",
+    "sha512",
+    "to_hex",
+];
 
 /// Functions that only DataFusion's planner can evaluate.
 #[rustfmt::skip]

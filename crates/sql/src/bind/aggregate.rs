@@ -6,7 +6,7 @@
 use super::binder::{Binder, Role, error_at};
 use super::clause::{self, Clause};
 use super::overload::Failure;
-use super::{call, coerce, expr, ordering};
+use super::{call, coerce, expr, lenient, ordering};
 use crate::algebra::{AggregateCall, ArgumentOrder, ColumnId, Conversion, Expr, ExprKind, FunctionCall};
 use crate::catalog::{FunctionKind, TypeId};
 use crate::syntax::tree::{self, Position};
@@ -153,7 +153,7 @@ fn bind_order_and_distinct(
         for (index, argument) in aggregate.call.arguments.iter_mut().enumerate() {
             coerce::resolve_unknown(b, argument)?;
             aggregate.call.argument_types[index] = argument.ty.id;
-            coerce::check_comparable(&argument.ty, "an equality", argument.position)?;
+            lenient::check_comparable(b, &argument.ty, "an equality", argument.position)?;
         }
     }
     Ok(())

@@ -51,6 +51,8 @@ pub(super) fn plain(name: &str, position: Position) -> tree::FunctionCall {
 
 /// Binds a call of any kind of function. `is_in_from` is true if the call is itself an item of FROM.
 pub(super) fn bind(b: &mut Binder<'_>, syntax: &tree::FunctionCall, is_in_from: bool) -> Result<Expr> {
+    let standard = lenient::standard_call(b, syntax);
+    let syntax = standard.as_ref().unwrap_or(syntax);
     let ordered = if syntax.within_group { syntax.order_by.as_slice() } else { &[] };
     let written = syntax.arguments.iter().map(|argument| &argument.value).chain(ordered.iter().map(|key| &key.expr));
     let arguments = written.map(|argument| expr::bind(b, argument)).collect::<Result<_>>()?;

@@ -238,7 +238,11 @@ pub(super) fn explicitly(b: &mut Binder<'_>, expr: Expr, target: &Type, position
 pub(super) fn cast_all<'e>(b: &mut Binder<'_>, casts: impl IntoIterator<Item = (&'e mut Expr, TypeId)>) -> Result<()> {
     for (expr, target) in casts.into_iter().filter(|(expr, target)| expr.ty.id != *target) {
         let position = expr.position;
-        *expr = explicitly(b, std::mem::take(expr), &target.into(), position)?;
+        *expr = match (expr.ty.id, target) {
+            // The explicit cast would append the netmask to a host address.
+            (TypeId::INET, TypeId::TEXT) => wrap(Conversion::ViaText, std::mem::take(expr), target),
+            _ => explicitly(b, std::mem::take(expr), &target.into(), position)?,
+        };
     }
     Ok(())
 }

@@ -4,7 +4,7 @@
 //! compared as a whole, with NULL fields equal to each other.
 
 use super::binder::{Binder, error_at};
-use super::{call, coerce, constructor, expr, operator, subquery};
+use super::{call, coerce, constructor, expr, lenient, operator, subquery};
 use crate::algebra::{Expr, ExprKind, Test};
 use crate::catalog::TypeId;
 use crate::syntax::tree::{self, ExprKind as Syntax, LikeKind, Literal, Position, QualifiedName};
@@ -63,6 +63,9 @@ fn boolean(kind: ExprKind, position: Position) -> Expr {
 
 /// Binds `left operator right`.
 pub(super) fn binary(b: &mut Binder<'_>, name: &QualifiedName, left: &tree::Expr, right: &tree::Expr) -> Result<Expr> {
+    if name.name == "<=>" && lenient::is_enabled(b) {
+        return distinct(b, left, right, true, name.position);
+    }
     match (Operand::bind(b, left)?, &right.kind) {
         (Operand::Row(fields, _), Syntax::Subquery(query)) => subquery::compare_row(b, name, fields, query),
         (left, _) => {

@@ -6,7 +6,7 @@
 use super::binder::{Binder, Role, error_at};
 use super::clause::Clause;
 use super::query::Target;
-use super::{coerce, ordering};
+use super::{lenient, ordering};
 use crate::algebra::{Aggregate, ColumnId, Expr, ExprKind, Relation};
 use crate::stack;
 use crate::syntax::tree::{self, GroupItem, Position};
@@ -41,6 +41,13 @@ pub(super) fn bind(
 ) -> Result<GroupBy> {
     if select.group_by.is_empty() {
         return Ok(GroupBy(Vec::new()));
+    }
+    if lenient::groups_by_all(b, select)? {
+        let reads = |index: usize, role: Role| b.columns.is_read_by(&targets[index].expr, b.scopes.level(), role);
+        let is_key = |index: &usize| {
+            reads(*index, Role::Input) && !reads(*index, Role::Aggregate) && !reads(*index, Role::Window)
+        };
+        return Ok(GroupBy(vec![(0..visible).filter(is_key).collect()]));
     }
     let mut expander = Expander { b, targets, visible };
     let mut sets = vec![Set::new()];
@@ -120,7 +127,7 @@ impl Expander<'_, '_> {
                 return Err(error_at(expr.position, kind, format!("{what} functions are not allowed in GROUP BY")));
             }
         }
-        coerce::check_comparable(&expr.ty, "an equality", key.position)?;
+        lenient::check_comparable(self.b, &expr.ty, "an equality", key.position)?;
         Ok(Set::from([index]))
     }
 }

@@ -7,7 +7,7 @@ use super::binder::{Binder, Role};
 use super::clause::Clause;
 use super::query::Target;
 use super::{Schema, coerce, overload, type_name};
-use crate::algebra::{Expr, ExprKind};
+use crate::algebra::{Conversion, Expr, ExprKind, Relation};
 use crate::catalog::{CastContext, CastMethod, TypeId};
 use crate::syntax::tree::{self, Position, QualifiedName, SessionValue};
 use crate::types::{Datum, Type};
@@ -22,7 +22,7 @@ const SUBSTITUTIONS: [(&[TypeId], TypeId); 9] = [
     (&[TypeId::OID, TypeId::XID8], TypeId::INT8),
     (&[TypeId::UUID, TypeId::JSON, TypeId::NAME, TypeId::CHAR], TypeId::TEXT),
     (&[TypeId::JSON, TypeId::TEXT, TypeId::VARCHAR], TypeId::JSONB),
-    (&[TypeId::JSONB], TypeId::TEXT),
+    (&[TypeId::JSONB, TypeId::INET], TypeId::TEXT),
     (&[TypeId::JSONB, TypeId::TEXT, TypeId::VARCHAR], TypeId::JSON),
     (&[TypeId::UNKNOWN], TypeId::TEXT),
     (&[TypeId::UNKNOWN], TypeId::JSON),
@@ -50,6 +50,8 @@ fn alternatives(b: &Binder<'_>, name: &str, operands: &[&Expr], actual: &[Type])
         TypeId::INT4 => operand.as_constant().is_none(),
         // Subtraction from a string must not become deletion from a document.
         TypeId::JSONB => name != "-",
+        // Addresses are not ordered like their text.
+        TypeId::TEXT => operand.ty.id != TypeId::INET || !name.starts_with(['<', '>']),
         _ => true,
     };
     let mut alternatives = Vec::new();
@@ -122,6 +124,40 @@ pub(super) fn assignable(b: &mut Binder<'_>, mut value: Expr, target: TypeId) ->
         coerce::cast_all(b, [(&mut value, target)])?;
     }
     Ok(value)
+}
+
+/// Converts a parameter that is declared as an integer, if it is compared with a string or a Boolean.
+pub(super) fn convert_integer_parameter(b: &Binder<'_>, operator: &str, operands: &mut [Expr]) {
+    let [left, right] = operands else { return };
+    let is_integer = |expr: &Expr| {
+        matches!(expr.kind, ExprKind::Parameter(index) if b.parameters.is_declared(index))
+            && matches!(expr.ty.id, TypeId::INT2 | TypeId::INT4 | TypeId::INT8)
+    };
+    let (target, parameter) = if is_integer(left) { (right.ty.id, left) } else { (left.ty.id, right) };
+    if is_integer(parameter)
+        && (target == TypeId::BOOL || STRINGS.contains(&target))
+        && matches!(operator, "=" | "<>" | "<" | "<=" | ">" | ">=")
+        && is_enabled(b)
+    {
+        let position = parameter.position;
+        *parameter =
+            Expr::new(ExprKind::Convert(Conversion::ViaText, Box::new(std::mem::take(parameter))), target, position);
+    }
+}
+
+/// Returns true if a plan may convert an `integer` parameter where a constant in its place would be an error.
+pub fn converts_integer_parameter(root: &Relation) -> bool {
+    let mut found = false;
+    root.walk_exprs(&mut |expr| {
+        found |= expr.any(&mut |expr| match &expr.kind {
+            ExprKind::Convert(Conversion::ViaText, value) => {
+                value.ty.id == TypeId::INT4 && matches!(value.kind, ExprKind::Parameter(_))
+            }
+            ExprKind::Subquery(subquery) => converts_integer_parameter(&subquery.relation),
+            _ => false,
+        });
+    });
+    found
 }
 
 /// Returns a cast that PostgreSQL lacks.
@@ -201,4 +237,43 @@ pub(super) fn operator_symbol<'a>(b: &Binder<'_>, symbol: &'a str) -> &'a str {
 /// Binds `ARRAY[]` as the literal `'{}'`, which gets its type from its use.
 pub(super) fn empty_array(b: &Binder<'_>, position: Position) -> Option<Expr> {
     is_enabled(b).then(|| Expr::new(ExprKind::Constant(Datum::from("{}")), TypeId::UNKNOWN, position))
+}
+
+/// Like [`coerce::check_comparable`], but `json` is grouped and sorted by its text.
+pub(super) fn check_comparable(b: &Binder<'_>, ty: &Type, operator: &str, position: Position) -> Result<()> {
+    if ty.id == TypeId::JSON && is_enabled(b) { Ok(()) } else { coerce::check_comparable(ty, operator, position) }
+}
+
+/// Returns true for GROUP BY ALL, which the lenient grammar reads as a column named `all`.
+pub(super) fn groups_by_all(b: &Binder<'_>, select: &tree::Select) -> Result<bool> {
+    let [tree::GroupItem::Expr(key)] = select.group_by.as_slice() else { return Ok(false) };
+    Ok(matches!(&key.kind, tree::ExprKind::Column(names) if names.len() == 1 && names[0] == "all")
+        && is_enabled(b)
+        && select.targets.iter().all(|target| target.alias.as_deref() != Some("all"))
+        && b.scopes.column("all", key.position)?.is_none())
+}
+
+/// Returns PostgreSQL's spelling of `count()`, `generate_series(stop)` or `percentile_cont(value, fraction)`.
+pub(super) fn standard_call(b: &Binder<'_>, call: &tree::FunctionCall) -> Option<tree::FunctionCall> {
+    let spelling = (call.name.name.as_str(), call.arguments.len());
+    let is_short = matches!(spelling, ("count", 0) | ("generate_series", 1) | ("percentile_cont" | "quantile_cont", 2));
+    if !is_short || call.star || call.distinct || !call.order_by.is_empty() || !is_enabled(b) {
+        return None;
+    }
+    let mut standard = call.clone();
+    match call.arguments.len() {
+        0 => standard.star = true,
+        1 => {
+            let value =
+                tree::Expr { kind: tree::ExprKind::Literal(tree::Literal::Integer(0)), position: call.name.position };
+            standard.arguments.insert(0, tree::Argument { name: None, value });
+        }
+        _ => {
+            let expr = standard.arguments.remove(0).value;
+            standard.order_by =
+                vec![tree::SortKey { expr, direction: tree::SortDirection::Ascending, nulls_first: None }];
+            standard.within_group = true;
+        }
+    }
+    Some(standard)
 }

@@ -44,6 +44,7 @@ mod window;
 mod with;
 
 pub use extension::{ExtensionCall, Extensions};
+pub use lenient::converts_integer_parameter;
 
 use crate::algebra::{self, Command, OutputColumn, Plan, Relation, Table};
 use crate::catalog::{Function, TypeId};

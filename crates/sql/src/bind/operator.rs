@@ -62,6 +62,7 @@ fn lenient_types(
 }
 
 fn bind_call(b: &mut Binder<'_>, name: &QualifiedName, mut operands: Vec<Expr>) -> Result<(FunctionCall, Type)> {
+    lenient::convert_integer_parameter(b, &name.name, &mut operands);
     let types = overload::types_of(&operands);
     let function = match resolve(b, name, &types) {
         Ok(operator) => operator.function,

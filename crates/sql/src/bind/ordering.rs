@@ -85,7 +85,7 @@ pub(super) fn order(b: &mut Binder<'_>, key: &tree::SortKey, expr: &mut Expr) ->
             }
         },
     };
-    coerce::check_comparable(&expr.ty, "an ordering", key.expr.position)?;
+    lenient::check_comparable(b, &expr.ty, "an ordering", key.expr.position)?;
     Ok(Order { descending, nulls_first: key.nulls_first.unwrap_or(descending) })
 }
 
@@ -243,7 +243,7 @@ fn distinct_keys(
     for index in &keys {
         let expr = &mut targets[*index].expr;
         coerce::resolve_unknown(b, expr)?;
-        coerce::check_comparable(&expr.ty, "an equality", expr.position)?;
+        lenient::check_comparable(b, &expr.ty, "an equality", expr.position)?;
     }
     Ok(keys)
 }

@@ -9,7 +9,7 @@ use super::locking::{self, LockRequest};
 use super::ordering::Ordering;
 use super::scope::Item;
 use super::set_calls::Stages;
-use super::{coerce, constructor, recursion, reference, select, with};
+use super::{coerce, constructor, lenient, recursion, reference, select, with};
 use crate::algebra::{ColumnId, CommonTable, Expr, Relation, RowLock, SetOperation, SetOperator};
 use crate::syntax::tree::{self, Name, Position, QueryBody};
 use atoll_model::{Error, ErrorKind, Result};
@@ -192,7 +192,7 @@ pub(super) fn match_columns(
         .map(|(left, right)| {
             let ty = coerce::unify(b, &mut [&mut left.expr, &mut right.expr], construct)?;
             if compares_rows {
-                coerce::check_comparable(&ty, "an equality", left.expr.position)?;
+                lenient::check_comparable(b, &ty, "an equality", left.expr.position)?;
             }
             Ok((left.name.clone(), b.new_column(ty)))
         })

@@ -206,6 +206,13 @@ impl<'a> Scanner<'a> {
         const JUNK: &str = "trailing junk after numeric literal";
         let start = self.offset;
         self.skip_digits();
+        let plain_end = self.offset;
+        // Underscores can separate digits, as in PostgreSQL 16.
+        while matches!(self.rest(), [b'_', b'0'..=b'9', ..]) {
+            self.offset += 1;
+            self.skip_digits();
+        }
+        let has_separators = self.offset > plain_end;
         if matches!(self.rest(), [b'.', ..]) && !matches!(self.rest(), [b'.', b'.', ..]) {
             self.offset += 1;
             self.skip_digits();
@@ -219,7 +226,9 @@ impl<'a> Scanner<'a> {
             _ => {}
         }
         self.reject_junk(start, JUNK)?;
-        Ok(self.text[start..self.offset].parse().map_or(TokenKind::Number, TokenKind::Integer))
+        let digits = &self.text[start..self.offset];
+        let integer = if has_separators { digits.replace('_', "").parse::<i32>() } else { digits.parse::<i32>() };
+        Ok(integer.map_or(TokenKind::Number, TokenKind::Integer))
     }
 
     fn parameter(&mut self) -> Result<TokenKind> {

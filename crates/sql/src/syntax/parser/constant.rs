@@ -28,7 +28,7 @@ pub(super) fn unambiguous(p: &mut Parser) -> Result<Option<Expr>> {
         TokenKind::String(_) => return string(p).map(Some),
         TokenKind::Bits(_) => return Ok(Some(literal(Literal::Bits(p.bit_string()?), position))),
         TokenKind::Integer(value) => Literal::Integer(value),
-        TokenKind::Number => Literal::Number(SmolStr::new(p.token_text())),
+        TokenKind::Number => Literal::Number(p.token_text().chars().filter(|c| *c != '_').collect()),
         TokenKind::Keyword(K::Null) => Literal::Null,
         TokenKind::Keyword(K::True) => Literal::Bool(true),
         TokenKind::Keyword(K::False) => Literal::Bool(false),

@@ -110,6 +110,7 @@ fn next_precedence(p: &Parser, context: Context) -> Option<Precedence> {
             K::And => Precedence::And,
             K::Isnull | K::Notnull => Precedence::Is,
             K::Between | K::In | K::Like | K::Ilike | K::Similar => Precedence::Predicate,
+            K::Not if p.is_lenient() && p.at_nth(1, K::Null) => Precedence::Is,
             K::Not if p.at_keyword_pair() => Precedence::Predicate,
             K::At => Precedence::TimeZone,
             K::Collate => Precedence::Collate,

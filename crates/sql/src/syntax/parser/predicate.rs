@@ -15,7 +15,7 @@ use atoll_model::{ErrorKind, Result};
 pub(super) fn is_test(p: &mut Parser, operand: Expr, context: Context) -> Result<ExprKind> {
     let position = p.position();
     if !p.eat(K::Is) {
-        let negated = p.at(K::Notnull);
+        let negated = p.at(K::Notnull) || p.eat(K::Not);
         p.advance();
         return Ok(ExprKind::Is { operand: Box::new(operand), test: IsTest::Null, negated });
     }

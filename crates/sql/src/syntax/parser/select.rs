@@ -26,7 +26,9 @@ pub(super) fn select(p: &mut Parser) -> Result<Box<Select>> {
     select.from = from::optional_list(p, K::From)?;
     select.filter = p.optional(K::Where, expr)?;
     if p.eat_phrase(&[K::Group, K::By])? {
-        select.group_distinct = !p.eat(K::All) && p.eat(K::Distinct);
+        // In GROUP BY ALL without a list, ALL is read as a column.
+        let is_bare = p.is_lenient() && follows_target(p.peek_nth(1));
+        select.group_distinct = !is_bare && !p.eat(K::All) && p.eat(K::Distinct);
         select.group_by = p.comma_list(group_item)?;
     }
     select.having = p.optional(K::Having, expr)?;
