@@ -109,14 +109,18 @@ impl FunctionCall {
 
     /// Returns `=`, `<`, `<=`, `>` or `>=` if the call is that comparison and agrees with its operands' comparison keys.
     pub fn comparison(&self) -> Option<&'static str> {
-        let [left, right] = *self.argument_types.as_slice() else { return None };
+        Some(self.function.implementation)
+            .filter(|name| matches!(*name, "=" | "<" | "<=" | ">" | ">=") && self.has_comparable_keys())
+    }
+
+    /// Returns true if the call has two operands whose comparison keys can be compared with each other.
+    pub(crate) fn has_comparable_keys(&self) -> bool {
+        let [left, right] = *self.argument_types.as_slice() else { return false };
         let is_integer = |ty| matches!(ty, TypeId::INT2 | TypeId::INT4 | TypeId::INT8);
         // Row values with different field types have different keys, but comparing them is an error.
         let is_record = matches!(left, TypeId::RECORD | TypeId::RECORD_ARRAY);
         let is_name = matches!((left, right), (TypeId::NAME, TypeId::TEXT) | (TypeId::TEXT, TypeId::NAME));
-        let has_same_keys = (left == right && !is_record) || is_name || (is_integer(left) && is_integer(right));
-        Some(self.function.implementation)
-            .filter(|name| has_same_keys && matches!(*name, "=" | "<" | "<=" | ">" | ">="))
+        (left == right && !is_record) || is_name || (is_integer(left) && is_integer(right))
     }
 }
 

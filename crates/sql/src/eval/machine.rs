@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::task::Poll;
 
 /// The number of steps between two checks for an interrupt.
-const INTERRUPT_INTERVAL: u32 = 1024;
+const INTERRUPT_INTERVAL: usize = 1024;
+/// The number of operands of AND or OR that count as one step.
+const OPERANDS_PER_STEP: usize = 16;
 
 pub(super) struct Machine<'a> {
     pub backend: &'a mut dyn Backend,
@@ -34,7 +36,7 @@ pub(super) struct Machine<'a> {
     /// The rows that the statement has inserted, updated or deleted, with the OID of their table.
     pub changed: HashSet<(u32, RowId)>,
     memory: Usage,
-    steps: u32,
+    steps: usize,
 }
 
 impl<'a> Machine<'a> {
@@ -98,12 +100,18 @@ impl<'a> Machine<'a> {
         buffer::key(columns.iter().map(|column| self.get(*column)))
     }
 
+    /// Counts the work for a long condition, so that the next check for an interrupt comes sooner.
+    pub fn count_operands(&mut self, operands: usize) {
+        self.steps += operands / OPERANDS_PER_STEP;
+    }
+
     /// Counts a unit of work. Occasionally lets other tasks run, and checks whether the statement was cancelled.
     pub async fn step(&mut self) -> Result<()> {
-        self.steps = (self.steps + 1) % INTERRUPT_INTERVAL;
-        if self.steps != 0 {
+        self.steps += 1;
+        if self.steps < INTERRUPT_INTERVAL {
             return Ok(());
         }
+        self.steps = 0;
         let mut has_yielded = false;
         std::future::poll_fn(|context| {
             if std::mem::replace(&mut has_yielded, true) {

@@ -33,8 +33,10 @@ fn compound(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
             Datum::Array(array) => Ok(array.map(body.ty.id, |element| with_operand(m, element.clone(), body))?.into()),
             _ => Ok(Datum::Null),
         },
-        ExprKind::And(operands) => connective(false, operands.iter().map(|operand| evaluate(m, operand))),
-        ExprKind::Or(operands) => connective(true, operands.iter().map(|operand| evaluate(m, operand))),
+        ExprKind::And(operands) | ExprKind::Or(operands) => {
+            m.count_operands(operands.len());
+            connective(matches!(expr.kind, ExprKind::Or(_)), operands.iter().map(|operand| evaluate(m, operand)))
+        }
         ExprKind::Case(branches, otherwise) => {
             for (condition, result) in branches {
                 if evaluate(m, condition)? == Datum::Bool(true) {
@@ -47,7 +49,10 @@ fn compound(m: &mut Machine<'_>, expr: &Expr) -> Result<Datum> {
             let mut values = operands.iter().map(|operand| evaluate(m, operand));
             values.find(|value| !matches!(value, Ok(Datum::Null))).unwrap_or(Ok(Datum::Null))
         }
-        ExprKind::Any(call) if let Some(result) = in_constant_list(m, call)? => Ok(result),
+        ExprKind::Any(call) if let Some(result) = in_constant_list(m, call, "=")? => Ok(result),
+        ExprKind::All(call) if let Some(result) = in_constant_list(m, call, "<>")? => {
+            Ok(result.get::<Option<bool>>()?.map(|is_listed| !is_listed).into())
+        }
         // The most common operations need no allocation for their operands.
         ExprKind::Convert(_, only) | ExprKind::Not(only) | ExprKind::Test(_, only) => {
             evaluate(m, only).and_then(|only| combine(m, expr, &[only]))
@@ -112,13 +117,15 @@ fn with_operand(m: &mut Machine<'_>, operand: Datum, body: &Expr) -> Result<Datu
     result
 }
 
-/// Evaluates `value = ANY (array)` with a hash table. Returns `None` if the array can differ between rows.
-fn in_constant_list(m: &mut Machine<'_>, call: &FunctionCall) -> Result<Option<Datum>> {
+/// Evaluates `value = ANY (array)` for the operands of a call with a hash table. Returns `None` unless the call has the
+/// given operator and the same array for all rows.
+fn in_constant_list(m: &mut Machine<'_>, call: &FunctionCall, operator: &str) -> Result<Option<Datum>> {
     let (address, [value, array]) = (std::ptr::from_ref(call).addr(), call.arguments.as_slice()) else {
         return Ok(None);
     };
     if !m.value_sets.contains_key(&address) {
-        let set = match (call.comparison() == Some("=") && array.is_constant()).then(|| evaluate(m, array)) {
+        let is_hashable = call.function.implementation == operator && call.has_comparable_keys();
+        let set = match (is_hashable && array.is_constant()).then(|| evaluate(m, array)) {
             Some(Ok(Datum::Array(array))) => Some(ValueSet::new(array.elements())?),
             _ => None,
         };
