@@ -38,6 +38,7 @@ fn definition(g: &mut Generator, column: Column) -> String {
     let ty = match column.ty {
         Ty::Int => g.pick(&["int2", "int4", "int4", "int8"]),
         Ty::Text => g.pick(&["text", "varchar"]),
+        Ty::Numeric => g.pick(&["numeric(12, 2)", "numeric(50, 2)", "numeric"]),
         other => other.sql(),
     };
     let default = if g.chance(30) { format!(" DEFAULT {}", literal(g, column.ty)) } else { String::new() };
