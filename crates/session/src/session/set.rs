@@ -12,11 +12,14 @@ use atoll_sql::syntax::tree::{Expr, IsolationLevel, OptionValue, Phrase, Setting
 /// The setting that shows the DEFERRABLE mode, which has no other effect.
 pub(super) const DEFERRABLE: &str = "transaction_deferrable";
 
-/// Executes SET.
-pub(super) fn set(block: &mut TransactionBlock, setting: &Setting, local: bool) -> Result<()> {
+/// Executes the SET statement `sql`.
+pub(super) fn set(block: &mut TransactionBlock, setting: &Setting, local: bool, sql: &str) -> Result<()> {
     block.save_settings();
     match setting {
-        Setting::Value { name, .. } if name == "session_authorization" => {
+        // The form that names the parameter has the same tree. It fails below, because the parameter is read-only.
+        Setting::Value { name, .. }
+            if name == "session_authorization" && !sql.to_ascii_lowercase().contains(name.as_str()) =>
+        {
             Err(Error::unsupported("SET SESSION AUTHORIZATION is not supported")
                 .hint("Use SET ROLE, or connect as that user."))
         }
