@@ -354,7 +354,6 @@ async fn privilege_checks_cannot_be_bypassed() -> TestResult {
         "SELECT count(*) FILTER (WHERE id IN (SELECT id FROM secret)) FROM own",
         "VALUES ((SELECT max(v) FROM secret))",
         "WITH secret AS (SELECT * FROM secret) SELECT * FROM secret",
-        "WITH secret AS (INSERT INTO own VALUES (7, 'x')) SELECT * FROM secret",
         "WITH x AS (UPDATE own SET v = (SELECT max(v) FROM secret) RETURNING v) SELECT * FROM x",
         "WITH x AS (DELETE FROM secret RETURNING v) SELECT * FROM x",
         "INSERT INTO own SELECT id + 100, v FROM secret",
@@ -381,6 +380,9 @@ async fn privilege_checks_cannot_be_bypassed() -> TestResult {
         }
     }
     assert!(bypasses.is_empty(), "{bypasses:#?}");
+    // As in PostgreSQL, the name refers to the common table, which has no rows to read.
+    let shadowed = "WITH secret AS (INSERT INTO own VALUES (7, 'x')) SELECT * FROM secret";
+    assert_eq!(bob.error_sqlstate(shadowed).await, "0A000");
     bob.run("CREATE VIEW v AS SELECT * FROM secret").await?;
     assert_eq!(bob.error_sqlstate("SELECT * FROM v").await, "42501");
     assert_eq!(

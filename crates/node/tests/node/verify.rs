@@ -357,13 +357,13 @@ fn reports_orphaned_prepared_transactions(engines: [Engine; 2]) -> TestResult {
 #[test]
 fn reports_unreadable_replica() -> TestResult {
     let rig = Rig::with_engines([Engine::Postgres, Engine::Postgres])?;
-    rig.ddl(CatalogCommand::CreateTable(Box::new(replicated_table("id int key, d date"))))?;
-    insert_rows(&rig, "c", (1..=5).map(|n| vec![int(n), Value::Date(n)]).collect())?;
-    run_directly(&rig, 0, "c", 0, "UPDATE @f SET @d = 'infinity' WHERE @id = 1")?;
+    rig.ddl(CatalogCommand::CreateTable(Box::new(replicated_table("id int key, d numeric(5)"))))?;
+    insert_rows(&rig, "c", (1..=5).map(|n| vec![int(n), Value::Numeric(n.into(), 0)]).collect())?;
+    run_directly(&rig, 0, "c", 0, "UPDATE @f SET @d = 'NaN' WHERE @id = 1")?;
     run_directly(&rig, 1, "c", 0, "UPDATE @f SET @d = NULL WHERE @id = 2")?;
     let (findings, summaries) = verify(&rig, None)?;
     assert_eq!(format_findings(&findings), ["pa unreadable - -", "pb different (id)=(2) 1"]);
-    assert!(findings[0].detail.contains("infinite"), "{findings:?}");
+    assert!(findings[0].detail.contains("NaN"), "{findings:?}");
     assert_eq!((summaries[0].replicas, summaries[0].compared), (2, 10));
     Ok(())
 }
