@@ -88,7 +88,7 @@ fn every_file_variant_loads_same_rows() {
 #[test]
 fn unreadable_file_error_names_the_cause() {
     let server = Atoll::start();
-    query_scalar(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric)");
+    query_scalar(&server, "CREATE TABLE people (id int PRIMARY KEY, name text, v numeric(10,2))");
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     for (name, bytes, flags, cause) in [
         ("delimiter.csv", &b"id/name\n1/a\n"[..], &[][..], "--delimiter"),
