@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn types_without_input_are_rejected() {
-        for name in ["money", "_point", "int2vector", "regclass", "record", "anyarray"] {
+        for name in ["money", "_point", "tsvector", "regclass", "record", "anyarray"] {
             let result = Datum::parse("{}", &type_named(name).expect("known type").into(), &Settings::default());
             assert_eq!(result.map_err(|error| error.kind().sqlstate()), Err("0A000"), "{name}");
         }
