@@ -119,7 +119,7 @@ fn bind_candidate(
     let function = candidate.function;
     check_clauses(syntax, function)?;
     check_implemented(b, function, position)?;
-    if function.arguments == [TypeId::ANYELEMENT] && lenient::is_enabled(b) {
+    if function.arguments == [TypeId::ANYELEMENT] && !syntax.within_group && lenient::is_enabled(b) {
         coerce::resolve_unknown(b, &mut arguments[0])?;
     }
     let result = overload::convert_arguments(b, &mut arguments, &candidate.declared, function.result, position)?;

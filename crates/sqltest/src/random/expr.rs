@@ -163,8 +163,6 @@ pub(super) fn aggregate(g: &mut Generator, ty: Ty, values: &[Value], over: &str)
             format!("string_agg({distinct}({argument})::text, '-' ORDER BY ({argument})::text DESC)")
         }
         (_, 4) if over.is_empty() => {
-            // PostgreSQL cannot resolve these polymorphic aggregates for an untyped literal.
-            let argument = if ty == Ty::Text { format!("({argument})::text") } else { argument };
             format!("{} WITHIN GROUP (ORDER BY {argument})", g.pick(&["mode()", "percentile_disc(0.5)"]))
         }
         (Ty::Bool, _) => format!("{}({argument})", g.pick(&["bool_and", "bool_or"])),
