@@ -84,7 +84,7 @@ impl Datum {
             Datum::Numeric(value) => value.append_key(out),
             Datum::Oid(value) | Datum::NamedOid(value, _) => out.extend_from_slice(&value.to_be_bytes()),
             Datum::Char(value) => out.push(*value),
-            Datum::Text(value) => append_bytes_key(value.as_bytes(), out),
+            Datum::Text(value) | Datum::Json(value) => append_bytes_key(value.as_bytes(), out),
             Datum::Bpchar(value) => append_bytes_key(unpadded(value).as_bytes(), out),
             Datum::Bytea(value) => append_bytes_key(value, out),
             Datum::Bits(value) => value.append_key(out),
@@ -99,7 +99,7 @@ impl Datum {
             Datum::Jsonb(value) => value.append_key(out),
             Datum::Array(value) => append_array_key(value, out)?,
             Datum::Record(value) => append_record_key(value, out)?,
-            Datum::Json(_) | Datum::JsonPath(_) | Datum::Void => return Err(incomparable(self, Purpose::Order)),
+            Datum::JsonPath(_) | Datum::Void => return Err(incomparable(self, Purpose::Order)),
         }
         Ok(())
     }
