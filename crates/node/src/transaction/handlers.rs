@@ -102,6 +102,7 @@ impl Txn {
             branches: self.branches(),
             leaderless: self.leaderless(),
             placement: self.placement(),
+            usage: self.usage(),
         }
     }
 

@@ -5,6 +5,7 @@
 use super::branches::Branches;
 use super::leaderless::LeaderlessAccess;
 use super::placement::Placement;
+use super::usage::Usage;
 use crate::context::NodeContext;
 use crate::route::{self, missing_fragment_error};
 use atoll_model::{IndexId, Result, Row, Table, Value};
@@ -18,6 +19,7 @@ pub(super) struct RowLocker<'a> {
     pub(super) branches: Branches<'a>,
     pub(super) leaderless: LeaderlessAccess<'a>,
     pub(super) placement: Placement<'a>,
+    pub(super) usage: Usage<'a>,
 }
 
 impl RowLocker<'_> {
@@ -38,6 +40,10 @@ impl RowLocker<'_> {
         )?;
         let locked = self.branches.branch_at(first.site).await?.lock(&first, keys, mode, wait).await;
         let mut locked = self.branches.detect_site_failure(first.site, locked)?;
+        // A change by key that finds no row neither scans nor writes, but it has still used the replica.
+        if locked.iter().all(|locked| locked.row.is_none()) {
+            self.usage.record_access(table.fragments[fragment_index].id, first.site, false);
+        }
         if replicas.len() > 1 {
             let mut locked_participants = vec![self.node.sites.participant(first.site)?];
             for site in &replicas[1..] {
