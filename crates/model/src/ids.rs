@@ -27,6 +27,14 @@ id!(
     RelationId(u32)
 );
 id!(
+    /// Identifies a database. It is the database's OID.
+    DatabaseId(u32)
+);
+id!(
+    /// Identifies a schema among those of all databases. It is the schema's OID.
+    SchemaId(u32)
+);
+id!(
     /// Identifies a fragment. Never reused, so dropping a fragment needs no coordination with readers of its key range.
     FragmentId(u32)
 );
@@ -61,3 +69,13 @@ id!(
     /// is created.
     ClusterId(u64)
 );
+
+impl DatabaseId {
+    /// The database that every catalog has.
+    pub const DEFAULT: DatabaseId = DatabaseId(1);
+}
+
+impl SchemaId {
+    /// The schema `public` of the default database.
+    pub const PUBLIC: SchemaId = SchemaId(2200);
+}

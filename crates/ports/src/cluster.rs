@@ -9,7 +9,7 @@ pub use transaction::{FragmentRef, FragmentVersion, TableLock, Transaction};
 use crate::site::{BranchOptions, Isolation, PreparedBranch};
 use crate::splits::Splitter;
 use atoll_model::leaderless::Clock;
-use atoll_model::{Catalog, FragmentId, NodeId, SiteId, Timestamp};
+use atoll_model::{Catalog, FragmentId, NodeId, RelationName, SiteId, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -110,7 +110,7 @@ impl NodeInfo {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MoveRequest {
     /// The table's name.
-    pub table: String,
+    pub table: RelationName,
     /// The fragment's name.
     pub fragment: String,
     /// The source site. May be `None` if the fragment has only one replica.

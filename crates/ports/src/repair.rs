@@ -3,6 +3,7 @@
 //!
 //! Invariant: these types are sent between nodes, so new variants must be added at the end.
 
+use atoll_model::RelationName;
 use serde::{Deserialize, Serialize};
 
 /// A repair command.
@@ -11,7 +12,7 @@ pub enum Repair {
     /// Overwrites one replica of a fragment with the rows of the others.
     Rebuild {
         /// The table, if the fragment's name is ambiguous.
-        table: Option<String>,
+        table: Option<RelationName>,
         /// The fragment.
         fragment: String,
         /// The site of the replica.
@@ -29,14 +30,14 @@ pub enum LossScope {
     /// One fragment.
     Fragment {
         /// The table, if the fragment's name is ambiguous.
-        table: Option<String>,
+        table: Option<RelationName>,
         /// The fragment.
         fragment: String,
         /// The site of the replica to keep. The default is the one with the most rows.
         keep: Option<String>,
     },
     /// All lost fragments of a table.
-    Table(String),
+    Table(RelationName),
     /// All lost fragments with a replica on a site.
     Site(String),
 }

@@ -5,7 +5,7 @@
 //! and they resume after a crash.
 
 use atoll_macros::dyn_async;
-use atoll_model::{FragmentId, RepartitionOp, Result, Value};
+use atoll_model::{FragmentId, RelationName, RepartitionOp, Result, Value};
 
 /// Repartitions tables.
 #[dyn_async]
@@ -16,13 +16,13 @@ pub trait Splitter: Send + Sync {
     ///
     /// # Errors
     /// Any error from [`Catalog::apply`](atoll_model::Catalog::apply), or the error that aborted the repartition.
-    async fn repartition(&self, table: &str, operation: RepartitionOp) -> Result<()>;
+    async fn repartition(&self, table: &RelationName, operation: RepartitionOp) -> Result<()>;
 
     /// Splits the currently hot fragments of a table and its co-located tables, or of all tables.
     ///
     /// # Errors
     /// `UndefinedTable`. A failure to split an individual fragment is reported in the result.
-    async fn split_hot(&self, table: Option<&str>) -> Result<Vec<HotFragment>>;
+    async fn split_hot(&self, table: Option<&RelationName>) -> Result<Vec<HotFragment>>;
 
     /// Returns the load of every fragment that has had any, summed over all nodes that respond.
     async fn loads(&self) -> Vec<FragmentLoad>;

@@ -1,6 +1,164 @@
-//! The names of the database and of its schema for user tables.
+//! Resolves the names of schemas and relations with a session's database and search path.
+//!
+//! Invariants:
+//! - No name resolves to a user's object in another database, or in another session's temporary schema.
+//! - A schema on which the role lacks USAGE is skipped in the path, and is an error as a qualifier.
 
-/// Name of the only database.
-pub const DATABASE: &str = "atoll";
-/// Name of the schema of user tables.
-pub const PUBLIC: &str = "public";
+use crate::access::Identity;
+use atoll_model::{Catalog, DatabaseId, Error, ErrorKind, RelationName, Result, SYSTEM_SCHEMA, SchemaId};
+use atoll_sql::syntax::tree::Name;
+
+pub use atoll_model::{DEFAULT_DATABASE as DATABASE, PUBLIC_SCHEMA as PUBLIC};
+
+/// The alias of the session's temporary schema.
+pub const PG_TEMP: &str = "pg_temp";
+const ATOLL: &str = "atoll";
+
+/// Returns true for the schemas that every database has, and in which users cannot create objects.
+pub fn is_system_schema(name: &str) -> bool {
+    matches!(name, "pg_catalog" | "information_schema" | ATOLL)
+}
+
+/// Returns the schema and the name by which statements refer to an object of the catalog.
+pub fn qualified<'a>(catalog: &'a Catalog, name: &'a RelationName) -> (&'a str, &'a str) {
+    name.system_name().map_or_else(|| (catalog.schema_name(name.schema()), name.as_str()), |name| (ATOLL, name))
+}
+
+/// Splits a comma-separated list of identifiers. Returns `None` if it is malformed.
+pub fn split_identifiers(list: &str) -> Option<Vec<String>> {
+    let mut names = vec![];
+    let mut rest = list.trim();
+    while !rest.is_empty() {
+        if !names.is_empty() {
+            rest = rest.strip_prefix(',')?.trim_start();
+        }
+        let mut parts = vec![];
+        while let Some(quoted) = rest.strip_prefix('"') {
+            let (part, after) = quoted.split_once('"')?;
+            parts.push(part);
+            rest = after;
+        }
+        if parts.is_empty() {
+            let name = rest.split(|c: char| c == ',' || c.is_whitespace()).next().filter(|name| !name.is_empty())?;
+            names.push(name.to_ascii_lowercase());
+            rest = &rest[name.len()..];
+        } else {
+            names.push(parts.join("\""));
+        }
+        rest = rest.trim_start();
+    }
+    Some(names)
+}
+
+/// A search path, resolved against one catalog.
+#[derive(Clone, Debug)]
+pub struct SearchPath {
+    database: DatabaseId,
+    names: Vec<Name>,
+    schemas: Vec<SchemaId>,
+    creation_schema: Option<SchemaId>,
+    temporary_schema: Option<SchemaId>,
+}
+
+impl SearchPath {
+    /// Resolves the search path of a session.
+    pub fn new(catalog: &Catalog, identity: &Identity) -> Self {
+        let mut path = SearchPath::empty(identity.database);
+        let temporary = identity.temporary_schema.as_ref().and_then(|name| catalog.schema(identity.database, name));
+        path.temporary_schema = temporary.map(|schema| schema.id);
+        for name in split_identifiers(&identity.search_path).unwrap_or_default() {
+            match name.as_str() {
+                // The bootstrap role has the name of a system schema.
+                "$user" if is_system_schema(&identity.current_user) => {}
+                "$user" => path.push(catalog, &identity.current_user),
+                name => path.push(catalog, name),
+            }
+        }
+        if let Some(schema) = temporary.filter(|schema| !path.schemas.contains(&schema.id)) {
+            path.names.insert(0, Name::from(&schema.name));
+            path.schemas.insert(0, schema.id);
+        }
+        path
+    }
+
+    /// Returns the path with which the stored definitions of a database are bound.
+    pub fn stored(catalog: &Catalog, database: DatabaseId) -> Self {
+        let mut path = SearchPath::empty(database);
+        path.push(catalog, PUBLIC);
+        path
+    }
+
+    fn empty(database: DatabaseId) -> Self {
+        SearchPath { database, names: vec![], schemas: vec![], creation_schema: None, temporary_schema: None }
+    }
+
+    fn push(&mut self, catalog: &Catalog, name: &str) {
+        let schema = self.schema(catalog, name).ok().flatten();
+        let name = Name::from(schema.map_or(name, |schema| catalog.schema_name(schema)));
+        if (schema.is_none() && !is_system_schema(&name)) || self.names.contains(&name) {
+            return;
+        }
+        self.creation_schema = self.creation_schema.or(schema);
+        self.names.push(name);
+        self.schemas.extend(schema);
+    }
+
+    /// Returns the current database.
+    pub fn database(&self) -> DatabaseId {
+        self.database
+    }
+
+    /// Returns the names of the schemas to search, in order. A system schema is included only if the setting lists it.
+    pub fn names(&self) -> &[Name] {
+        &self.names
+    }
+
+    /// Returns the schemas to search, without the system schemas.
+    pub fn schemas(&self) -> &[SchemaId] {
+        &self.schemas
+    }
+
+    /// Returns the schema of new objects with unqualified names.
+    pub fn creation_schema(&self) -> Option<SchemaId> {
+        self.creation_schema
+    }
+
+    /// Returns the session's temporary schema, if it has been created.
+    pub fn temporary_schema(&self) -> Option<SchemaId> {
+        self.temporary_schema
+    }
+
+    /// Resolves the qualifier of a name. Returns `None` for a system schema or a missing one.
+    ///
+    /// # Errors
+    /// 42501 if the role may not use the schema.
+    pub fn schema(&self, catalog: &Catalog, name: &str) -> Result<Option<SchemaId>> {
+        if name == PG_TEMP {
+            return Ok(self.temporary_schema);
+        }
+        let Some(schema) = catalog.schema(self.database, name) else { return Ok(None) };
+        if schema.temporary.is_some() && self.temporary_schema != Some(schema.id) {
+            return Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for schema {name}")));
+        }
+        Ok(Some(schema.id))
+    }
+
+    /// Returns the catalog's name of an existing relation.
+    ///
+    /// # Errors
+    /// Those of [`SearchPath::schema`].
+    pub fn relation(&self, catalog: &Catalog, schema: Option<&str>, name: &str) -> Result<Option<RelationName>> {
+        let exists = |name: &RelationName| catalog.names.contains_key(name);
+        Ok(match schema {
+            Some(ATOLL) => Some(RelationName::public(&format!("{SYSTEM_SCHEMA}{name}"))).filter(exists),
+            Some(schema) => self.schema(catalog, schema)?.map(|schema| RelationName::new(schema, name)).filter(exists),
+            None => self.schemas.iter().map(|schema| RelationName::new(*schema, name)).find(exists),
+        })
+    }
+
+    /// Returns true if a relation can be named without its schema.
+    pub fn is_visible(&self, catalog: &Catalog, name: &RelationName) -> bool {
+        name.system_name().is_none()
+            && self.relation(catalog, None, name).is_ok_and(|found| found.as_ref() == Some(name))
+    }
+}

@@ -5,12 +5,15 @@
 //! - The `oid` of a stored table or view is its [`RelationId`], and that of a fragment is its table's. The `oid` of a
 //!   system table or an input table is never a [`RelationId`].
 
+use crate::access::Identity;
 use crate::catalogs::{self, SystemTable};
 use crate::datums;
 use crate::extensions::DataFusionFunctions;
-use crate::names::{DATABASE, PUBLIC};
+use crate::names::{self, PUBLIC, SearchPath};
 use crate::system::{self, functions};
-use atoll_model::{Catalog, ColumnId, Error, ErrorKind, Generated, RelationId, Result, SYSTEM_SCHEMA, Table, View};
+use atoll_model::{
+    Catalog, ColumnId, DatabaseId, Error, ErrorKind, Generated, RelationId, RelationName, Result, Table, View,
+};
 use atoll_sql::algebra::{self, ColumnDefault, UniqueKey};
 use atoll_sql::bind::{Context, Extensions, Schema};
 use atoll_sql::catalog::Function;
@@ -27,7 +30,6 @@ const MAX_VIEW_DEPTH: usize = 32;
 /// The `oid` of every [`input_table`].
 const INPUT_OID: u32 = 0;
 
-static SEARCH_PATH: [Name; 1] = [Name::new_static(PUBLIC)];
 /// The literals of stored definitions are read in UTC and with the default date order.
 pub static DEFINITION_SETTINGS: LazyLock<Settings> = LazyLock::new(Settings::default);
 
@@ -50,7 +52,7 @@ pub enum Source {
 pub struct Definitions {
     catalog: Arc<Catalog>,
     /// The key is the name in the catalog.
-    translations: Mutex<HashMap<String, Translation>>,
+    translations: Mutex<HashMap<RelationName, Translation>>,
 }
 
 #[derive(Clone)]
@@ -75,8 +77,15 @@ impl Definitions {
     ///
     /// # Errors
     /// Those of binding a view's query.
-    pub fn relation(&self, name: &str) -> Result<Option<Arc<algebra::Table>>> {
-        CatalogSchema::new(self).relation(name)
+    pub fn relation(&self, name: &RelationName) -> Result<Option<Arc<algebra::Table>>> {
+        CatalogSchema::stored(self, self.catalog.database_of(name.schema())).relation(name)
+    }
+
+    /// Returns the catalog's name of a table, fragment or view that was resolved with these definitions.
+    pub fn name_of(&self, table: &algebra::Table) -> Option<RelationName> {
+        let name = self.catalog.relation_name(RelationId(table.oid))?;
+        let is_fragment = name.system_name().is_none() && table.name != name.as_str();
+        Some(if is_fragment { name.sibling(&table.name) } else { name.clone() })
     }
 
     /// Returns the source of a table that was resolved with these definitions.
@@ -94,8 +103,8 @@ impl Definitions {
         if self.catalog.broker_topic(stored.id).is_some() {
             return Ok(Source::Broker(stored.clone()));
         }
-        let is_fragment = table.schema == PUBLIC && table.name != stored.name;
-        Ok(match is_fragment.then(|| self.catalog.fragment(&table.name)).flatten() {
+        let is_fragment = table.name != stored.name.as_str() && table.schema != catalogs::ATOLL;
+        Ok(match is_fragment.then(|| self.catalog.fragment(stored.name.sibling(&table.name))).flatten() {
             Some((_, position)) => Source::Fragment(stored.clone(), position),
             None => Source::Table(stored.clone()),
         })
@@ -106,7 +115,7 @@ impl Definitions {
     /// # Errors
     /// 55000 for a materialized view that has not been populated.
     pub fn check_populated(&self, table: &algebra::Table) -> Result<()> {
-        if table.schema != PUBLIC || self.catalog.materialized(&table.name).is_none_or(|view| view.as_of.is_some()) {
+        if self.catalog.materialized.get(&RelationId(table.oid)).is_none_or(|view| view.as_of.is_some()) {
             return Ok(());
         }
         let message = format!("materialized view \"{}\" has not been populated", table.name);
@@ -132,7 +141,8 @@ impl catalogs::Relations for Definitions {
     fn check_columns(&self, table: &Table, constraint: &str) -> Option<Vec<ColumnId>> {
         let translated = self.relation(&table.name).ok()??;
         let (_, condition) = translated.checks.iter().find(|(name, _)| name == constraint)?;
-        let context = Context { schema: &CatalogSchema::new(self), settings: &DEFINITION_SETTINGS, text: "" };
+        let schema = CatalogSchema::stored(self, self.catalog.database_of(table.name.schema()));
+        let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: "" };
         let plan = context.check(&translated, condition).ok()?;
         let (scan, _) = algebra::scans(&plan.root).pop()?;
         let visible = table.columns.iter().filter(|column| !column.hidden).map(|column| column.id);
@@ -148,6 +158,7 @@ impl catalogs::Relations for Definitions {
 /// The definitions while one statement is bound.
 pub struct CatalogSchema<'a> {
     definitions: &'a Definitions,
+    path: SearchPath,
     input: Option<Arc<algebra::Table>>,
     /// The number of views whose translation is waiting for this one.
     enclosing_views: usize,
@@ -157,8 +168,22 @@ pub struct CatalogSchema<'a> {
 
 impl<'a> CatalogSchema<'a> {
     /// Creates the schema for one statement.
-    pub fn new(definitions: &'a Definitions) -> Self {
-        CatalogSchema { definitions, input: None, enclosing_views: 0, view_depth: Cell::new(0) }
+    pub fn new(definitions: &'a Definitions, identity: &Identity) -> Self {
+        CatalogSchema::with_path(definitions, SearchPath::new(&definitions.catalog, identity))
+    }
+
+    /// Creates the schema for a stored definition of a database.
+    pub fn stored(definitions: &'a Definitions, database: DatabaseId) -> Self {
+        CatalogSchema::with_path(definitions, SearchPath::stored(&definitions.catalog, database))
+    }
+
+    /// Returns the search path.
+    pub fn path(&self) -> &SearchPath {
+        &self.path
+    }
+
+    fn with_path(definitions: &'a Definitions, path: SearchPath) -> Self {
+        CatalogSchema { definitions, path, input: None, enclosing_views: 0, view_depth: Cell::new(0) }
     }
 
     /// Makes the name of an [`input_table`] refer to it in FROM, except within views.
@@ -172,35 +197,34 @@ impl<'a> CatalogSchema<'a> {
         &self.definitions.catalog
     }
 
-    fn relation(&self, name: &str) -> Result<Option<Arc<algebra::Table>>> {
+    fn relation(&self, name: &RelationName) -> Result<Option<Arc<algebra::Table>>> {
         let cached = self.definitions.translations.lock().get(name).cloned();
         let translation = if let Some(translation) = cached {
             translation
         } else {
             let Some(translation) = self.translate(name)? else { return Ok(None) };
-            self.definitions.translations.lock().entry(name.to_owned()).or_insert(translation).clone()
+            self.definitions.translations.lock().entry(name.clone()).or_insert(translation).clone()
         };
         check_view_depth(self.enclosing_views + translation.view_depth)?;
         self.view_depth.set(self.view_depth.get().max(translation.view_depth));
         Ok(Some(translation.table))
     }
 
-    fn translate(&self, name: &str) -> Result<Option<Translation>> {
+    fn translate(&self, name: &RelationName) -> Result<Option<Translation>> {
         let catalog = self.catalog();
         let Some(table) = catalog.table(name).or_else(|| Some(catalog.fragment(name)?.0)) else {
             return catalog.view(name).map(|view| self.view(view).map_err(Error::without_position)).transpose();
         };
-        let (schema, name) = match name.strip_prefix(SYSTEM_SCHEMA) {
-            Some(unqualified) if name == table.name => (catalogs::ATOLL, unqualified),
-            _ => (PUBLIC, name),
-        };
+        let (schema, name) = names::qualified(catalog, name);
         let table = stored_table(table, schema, name)?;
         Ok(Some(Translation { table: Arc::new(table), view_depth: 0 }))
     }
 
     fn view(&self, view: &View) -> Result<Translation> {
-        let schema =
-            CatalogSchema { enclosing_views: self.enclosing_views + 1, ..CatalogSchema::new(self.definitions) };
+        let schema = CatalogSchema {
+            enclosing_views: self.enclosing_views + 1,
+            ..CatalogSchema::stored(self.definitions, self.path.database())
+        };
         check_view_depth(schema.enclosing_views)?;
         let query = parse_query(&view.query)?;
         let context = Context { schema: &schema, settings: &DEFINITION_SETTINGS, text: &view.query };
@@ -208,7 +232,7 @@ impl<'a> CatalogSchema<'a> {
         let columns = plan.output.into_iter().flatten().enumerate();
         let columns = columns
             .map(|(index, column)| plain_column(view.columns.get(index).map_or(column.name, Name::from), column.ty));
-        let table = empty_table(view.id.0, PUBLIC, &view.name);
+        let table = empty_table(view.id.0, self.catalog().schema_name(view.name.schema()), &view.name);
         let table = algebra::Table { columns: columns.collect(), view: Some(query), ..table };
         Ok(Translation { table: Arc::new(table), view_depth: schema.view_depth.get() + 1 })
     }
@@ -216,26 +240,22 @@ impl<'a> CatalogSchema<'a> {
 
 impl Schema for CatalogSchema<'_> {
     fn database(&self) -> &str {
-        DATABASE
+        self.catalog().database_name(self.path.database())
     }
 
     fn search_path(&self) -> &[Name] {
-        &SEARCH_PATH
+        self.path.names()
     }
 
     fn has_schema(&self, name: &str) -> bool {
-        [PUBLIC, catalogs::PG_CATALOG, catalogs::INFORMATION_SCHEMA, catalogs::ATOLL].contains(&name)
+        names::is_system_schema(name) || !matches!(self.path.schema(self.catalog(), name), Ok(None))
     }
 
     fn table(&self, schema: &str, name: &str) -> Result<Option<Arc<algebra::Table>>> {
-        if schema == PUBLIC {
-            return self.relation(name);
+        if let Some(system) = names::is_system_schema(schema).then(|| catalogs::by_name(schema, name)).flatten() {
+            return Ok(Some(system.definition().clone()));
         }
-        match catalogs::by_name(schema, name) {
-            Some(system) => Ok(Some(system.definition().clone())),
-            None if schema == catalogs::ATOLL => self.relation(&format!("{SYSTEM_SCHEMA}{name}")),
-            None => Ok(None),
-        }
+        self.path.relation(self.catalog(), Some(schema), name)?.map_or(Ok(None), |name| self.relation(&name))
     }
 
     fn input(&self) -> Option<&Arc<algebra::Table>> {

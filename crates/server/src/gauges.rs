@@ -55,7 +55,7 @@ pub fn tables(cluster: &dyn Cluster) -> Vec<TableMetrics> {
         let sizes = table.fragments.iter().map(|fragment| cluster.sites().statistics(table, fragment.id));
         let (rows, bytes) = sizes.fold((0, 0), |(rows, bytes), size| (rows + size.rows, bytes + size.bytes));
         TableMetrics {
-            name: table.name.clone(),
+            name: catalog.display_name(&table.name),
             rows,
             bytes,
             fragments: table.fragments.len(),

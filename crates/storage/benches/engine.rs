@@ -2,8 +2,8 @@
 //! result.
 
 use atoll_model::{
-    Column, ColumnId, Fragment, FragmentBounds, FragmentId, Fragmentation, Index, IndexId, ReadBalance, RelationId,
-    Replication, Result, SiteId, SqlType, Table, Value,
+    Column, ColumnId, Fragment, FragmentBounds, FragmentId, Index, IndexId, RelationId, Result, SiteId, SqlType, Table,
+    Value,
 };
 use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
@@ -19,38 +19,17 @@ const WAIT: LockWait = LockWait::Timeout(Duration::from_secs(30));
 fn table(id: u32, indexed: bool) -> Arc<Table> {
     let types = [SqlType::Int8, SqlType::Int4, SqlType::Int4, SqlType::Text, SqlType::Timestamp(None), SqlType::Float8];
     let names = ["id", "uid", "aid", "status", "at", "score"];
-    let columns = types.iter().zip(names).enumerate().map(|(i, (ty, name))| Column {
-        id: ColumnId(i as u16),
-        name: name.into(),
-        ty: ty.clone(),
-        not_null: i == 0,
-        default: None,
-        missing: Value::Null,
-        generated: None,
-        hidden: false,
-    });
+    let columns = types
+        .iter()
+        .zip(names)
+        .enumerate()
+        .map(|(i, (ty, name))| Column { not_null: i == 0, ..Column::new(ColumnId(i as u16), name, ty.clone()) });
     Arc::new(Table {
-        id: RelationId(id),
-        name: "reads".into(),
-        columns: columns.collect(),
         next_column: 6,
         next_index: 2,
         key: vec![ColumnId(0)],
         primary_key: Some("reads_pkey".into()),
-        indexes: if indexed {
-            vec![Index {
-                id: IndexId(1),
-                name: "reads_uid".into(),
-                columns: vec![ColumnId(1)],
-                unique: false,
-                constraint: false,
-            }]
-        } else {
-            vec![]
-        },
-        checks: vec![],
-        foreign_keys: vec![],
-        fragmentation: Fragmentation::None,
+        indexes: if indexed { vec![Index::new(IndexId(1), "reads_uid", vec![ColumnId(1)])] } else { vec![] },
         fragments: vec![Fragment {
             id: FragmentId(id),
             name: "reads".into(),
@@ -62,10 +41,7 @@ fn table(id: u32, indexed: bool) -> Arc<Table> {
             lost: false,
         }]
         .into(),
-        replication: Replication::All,
-        read_balance: ReadBalance::RoundRobin,
-        on_replica_down: Default::default(),
-        repartitioning: Default::default(),
+        ..Table::new(RelationId(id), "reads".into(), columns.collect())
     })
 }
 

@@ -3,8 +3,7 @@
 use arrow_array::cast::AsArray;
 use arrow_array::{Int64Array, RecordBatch};
 use atoll_model::{
-    Column, ColumnId, ErrorKind, Fragment, FragmentBounds, FragmentId, Fragmentation, ReadBalance, RelationId,
-    Replication, SiteId, SqlType, Table, Value,
+    Column, ColumnId, ErrorKind, Fragment, FragmentBounds, FragmentId, RelationId, SiteId, SqlType, Table, Value,
 };
 use atoll_storage::rows::{Batches, Change, ColumnCache, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{Isolation, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
@@ -17,16 +16,7 @@ use std::time::Duration;
 type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 fn codec() -> Result<Arc<TableCodec>, atoll_model::Error> {
-    let column = |id: u16, name: &str, ty: SqlType| Column {
-        id: ColumnId(id),
-        name: name.into(),
-        ty,
-        not_null: id == 1,
-        default: None,
-        missing: Value::Null,
-        generated: None,
-        hidden: false,
-    };
+    let column = |id: u16, name: &str, ty: SqlType| Column { not_null: id == 1, ..Column::new(ColumnId(id), name, ty) };
     let fragment = |id: u32| Fragment {
         id: FragmentId(id),
         name: format!("t_{id}"),
@@ -38,22 +28,15 @@ fn codec() -> Result<Arc<TableCodec>, atoll_model::Error> {
         lost: false,
     };
     let table = Table {
-        id: RelationId(9),
-        name: "t".into(),
         next_column: 4,
-        next_index: 1,
-        columns: vec![column(1, "id", SqlType::Int8), column(2, "n", SqlType::Int8), column(3, "s", SqlType::Text)],
         key: vec![ColumnId(1)],
         primary_key: Some("t_pkey".into()),
-        indexes: vec![],
-        checks: vec![],
-        foreign_keys: vec![],
-        fragmentation: Fragmentation::None,
         fragments: vec![fragment(1), fragment(2)].into(),
-        replication: Replication::All,
-        read_balance: ReadBalance::RoundRobin,
-        on_replica_down: Default::default(),
-        repartitioning: Default::default(),
+        ..Table::new(
+            RelationId(9),
+            "t".into(),
+            vec![column(1, "id", SqlType::Int8), column(2, "n", SqlType::Int8), column(3, "s", SqlType::Text)],
+        )
     };
     Ok(Arc::new(TableCodec::new(Arc::new(table))?))
 }

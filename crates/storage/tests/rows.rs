@@ -3,8 +3,8 @@
 
 use arrow_array::{Array, RecordBatch};
 use atoll_model::{
-    Column, ColumnId, ErrorKind, ExactType, Fragment, FragmentBounds, FragmentId, Fragmentation, Index, IndexId,
-    ReadBalance, RelationId, Replication, Row, SiteId, SqlType, Table, Value,
+    Column, ColumnId, ErrorKind, ExactType, Fragment, FragmentBounds, FragmentId, Index, IndexId, RelationId, Row,
+    SiteId, SqlType, Table, Value,
 };
 use atoll_storage::rows::{Change, ScanPlan, TableCodec, WriteContext};
 use atoll_storage::{Isolation, LockMode, LockWait, Space, Store, StoreOptions, Txn, TxnOptions};
@@ -20,36 +20,21 @@ const WAIT: LockWait = LockWait::Timeout(Duration::from_secs(10));
 const FRAGMENT: u32 = 3;
 
 fn column(id: u16, name: &str, ty: SqlType, not_null: bool) -> Column {
-    Column {
-        id: ColumnId(id),
-        name: name.into(),
-        ty,
-        not_null,
-        default: None,
-        missing: Value::Null,
-        generated: None,
-        hidden: false,
-    }
+    Column { not_null, ..Column::new(ColumnId(id), name, ty) }
 }
 
 fn index(id: u16, name: &str, columns: &[u16], unique: bool) -> Index {
     let columns = columns.iter().map(|c| ColumnId(*c)).collect();
-    Index { id: IndexId(id), name: name.into(), columns, unique, constraint: unique }
+    Index { unique, constraint: unique, ..Index::new(IndexId(id), name, columns) }
 }
 
 fn table(columns: Vec<Column>, key: &[u16], indexes: Vec<Index>) -> Table {
     Table {
-        id: RelationId(9),
-        name: "t".into(),
         next_column: columns.len() as u16,
         next_index: indexes.len() as u16 + 1,
-        columns,
         key: key.iter().map(|c| ColumnId(*c)).collect(),
         primary_key: Some("t_pkey".into()),
         indexes,
-        checks: vec![],
-        foreign_keys: vec![],
-        fragmentation: Fragmentation::None,
         fragments: vec![Fragment {
             id: FragmentId(FRAGMENT),
             name: "t".into(),
@@ -61,10 +46,7 @@ fn table(columns: Vec<Column>, key: &[u16], indexes: Vec<Index>) -> Table {
             lost: false,
         }]
         .into(),
-        replication: Replication::All,
-        read_balance: ReadBalance::RoundRobin,
-        on_replica_down: Default::default(),
-        repartitioning: Default::default(),
+        ..Table::new(RelationId(9), "t".into(), columns)
     }
 }
 

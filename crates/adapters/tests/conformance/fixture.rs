@@ -11,7 +11,7 @@ use atoll_adapters::site::remote::{Caller, Incarnations, ProbeTiming, RemoteNode
 use atoll_adapters::transport::grpc::GrpcServer;
 use atoll_model::{
     Column, ColumnId, Error, ErrorKind, Fragment, FragmentBounds, FragmentId, Fragmentation, Index, IndexId,
-    ReadBalance, RelationId, Replication, Result, Row, Site as Definition, SiteEngine, SiteId, SqlType, Table, Value,
+    RelationId, RelationName, Result, Row, Site as Definition, SiteEngine, SiteId, SqlType, Table, Value,
 };
 use atoll_ports::rows::value_at;
 use atoll_ports::site::{
@@ -234,47 +234,27 @@ fn fresh_id() -> u32 {
 }
 
 pub fn column(id: u16, name: &str, ty: SqlType, not_null: bool) -> Column {
-    Column {
-        id: ColumnId(id),
-        name: name.into(),
-        ty,
-        not_null,
-        default: None,
-        missing: Value::Null,
-        generated: None,
-        hidden: false,
-    }
+    Column { not_null, ..Column::new(ColumnId(id), name, ty) }
 }
 
 pub fn index(id: u16, name: &str, columns: &[u16], unique: bool) -> Index {
     Index {
-        id: IndexId(id),
-        name: name.into(),
-        columns: columns.iter().map(|c| ColumnId(*c)).collect(),
         unique,
         constraint: unique,
+        ..Index::new(IndexId(id), name, columns.iter().map(|c| ColumnId(*c)).collect())
     }
 }
 
 /// Builds a table whose primary key consists of its first `key` columns.
 pub fn table(name: &str, columns: Vec<Column>, key: usize, indexes: Vec<Index>) -> Table {
     Table {
-        id: RelationId(fresh_id()),
-        name: name.into(),
         next_column: 100,
         next_index: 100,
         key: columns[..key].iter().map(|c| c.id).collect(),
         primary_key: Some(format!("{name}_pkey")),
-        columns,
         indexes,
-        checks: vec![],
-        foreign_keys: vec![],
-        fragmentation: Fragmentation::None,
         fragments: vec![fragment(name, FragmentBounds::All)].into(),
-        replication: Replication::All,
-        read_balance: ReadBalance::RoundRobin,
-        on_replica_down: Default::default(),
-        repartitioning: Default::default(),
+        ..Table::new(RelationId(fresh_id()), RelationName::public(name), columns)
     }
 }
 

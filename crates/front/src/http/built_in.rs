@@ -10,7 +10,7 @@ use super::query::{ExecutionOptions, QueryAnswer, QueryRunner, SqlStep};
 use super::request_metrics::Route;
 use super::{HttpError, actions, cors, data, not_found};
 use crate::client::Client;
-use atoll_model::{Catalog, Error, ErrorKind, Result, SYSTEM_SCHEMA, Table};
+use atoll_model::{Catalog, Error, ErrorKind, RelationName, Result, SYSTEM_SCHEMA, Table};
 use atoll_ports::session::Database;
 use axum::extract::Request;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
@@ -75,7 +75,8 @@ impl Caller<'_> {
     /// 404 if the table does not exist.
     pub(super) fn table(&self, name: Option<&str>) -> Result<&Table, HttpError> {
         let table_name = name.unwrap_or(DEFAULT_TABLE);
-        let table = self.catalog.table(table_name).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA));
+        let table =
+            self.catalog.table(RelationName::public(table_name)).filter(|table| !table.name.starts_with(SYSTEM_SCHEMA));
         table.map(|table| &**table).ok_or_else(|| {
             let error = Error::new(ErrorKind::UndefinedTable, format!("table \"{table_name}\" does not exist"));
             HttpError::with_status(

@@ -10,7 +10,7 @@
 //!   referenced.
 
 use super::{Catalog, NamedObject};
-use crate::RelationId;
+use crate::{RelationId, RelationName};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -285,8 +285,8 @@ impl Catalog {
 
     /// Returns the relation whose owner and privileges control access to `name`. For a declared fragment or an index,
     /// this is its table.
-    pub fn secured_relation(&self, name: &str) -> Option<RelationId> {
-        self.names.get(name).map(|object| match object {
+    pub fn secured_relation(&self, name: impl Into<RelationName>) -> Option<RelationId> {
+        self.names.get(&name.into()).map(|object| match object {
             NamedObject::Table(id)
             | NamedObject::Fragment(id)
             | NamedObject::Index(id)

@@ -40,7 +40,7 @@ pub use names::choose as choose_name;
 pub use words::RESERVED_WORDS;
 
 use super::{Catalog, CatalogCommand, NamedObject, NewSequence, OptionChange, Sequence, Site, SiteEngine, View};
-use crate::{CatalogVersion, ColumnId, Error, ErrorKind, RelationId, Result, SiteId};
+use crate::{CatalogVersion, ColumnId, Error, ErrorKind, RelationId, RelationName, Result, SiteId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -242,10 +242,10 @@ impl Catalog {
 
     fn create_view(
         &mut self,
-        name: &str,
+        name: &RelationName,
         columns: &[String],
         query: &str,
-        depends_on: &[String],
+        depends_on: &[RelationName],
         replace: bool,
     ) -> Result<()> {
         names::check(name)?;
@@ -281,7 +281,7 @@ impl Catalog {
     }
 
     /// Resolves the name of a relation that a stored statement reads.
-    fn resolve_dependency(&self, name: &str) -> Result<RelationId> {
+    fn resolve_dependency(&self, name: &RelationName) -> Result<RelationId> {
         match self.names.get(name) {
             Some(
                 NamedObject::Table(id) | NamedObject::Fragment(id) | NamedObject::View(id) | NamedObject::Sequence(id),
@@ -329,7 +329,7 @@ impl Catalog {
         Ok(id)
     }
 
-    fn comment(&mut self, relation: &str, column: Option<&str>, text: Option<&str>) -> Result<()> {
+    fn comment(&mut self, relation: &RelationName, column: Option<&str>, text: Option<&str>) -> Result<()> {
         let id = match self.names.get(relation) {
             Some(NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id)) => *id,
             Some(_) => {

@@ -11,6 +11,7 @@ pub use definitions::{
 };
 
 use super::{ConsumerDefinition, EndpointDefinition, Privileges, RepartitionStep, RoleChange, SiteEngine};
+use crate::RelationName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -45,40 +46,40 @@ pub enum CatalogCommand {
     /// it).
     CreateFragment {
         /// The partitioned table.
-        table: String,
+        table: RelationName,
         /// The new fragment.
         fragment: NewFragment,
     },
     /// DROP TABLE of a declared fragment (DETACH and drop).
     DropFragment {
         /// The fragment's name.
-        name: String,
+        name: RelationName,
     },
     /// DROP TABLE
     DropTable {
         /// The table's name.
-        name: String,
+        name: RelationName,
         /// True if dependent views and foreign keys are dropped too.
         cascade: bool,
     },
     /// TRUNCATE. Empties the tables by assigning a new ID to each fragment.
     Truncate {
         /// The tables.
-        tables: Vec<String>,
+        tables: Vec<RelationName>,
         /// True if owned sequences are restarted, which gives them new IDs.
         restart_identity: bool,
     },
     /// ALTER TABLE
     AlterTable {
         /// The table's name.
-        table: String,
+        table: RelationName,
         /// The change to apply.
         change: TableChange,
     },
     /// CREATE INDEX. The caller must build the index entries before the index becomes visible.
     CreateIndex {
         /// The table.
-        table: String,
+        table: RelationName,
         /// The index.
         index: NewIndex,
     },
@@ -86,7 +87,7 @@ pub enum CatalogCommand {
     /// co-located tables.
     BeginMove {
         /// The table.
-        table: String,
+        table: RelationName,
         /// The fragment.
         fragment: String,
         /// The source site. May be `None` if the fragment has only one replica.
@@ -97,7 +98,7 @@ pub enum CatalogCommand {
     /// CANCEL MOVE. Drops the replicas that the move has started.
     CancelMove {
         /// The table.
-        table: String,
+        table: RelationName,
         /// The fragment.
         fragment: String,
     },
@@ -106,7 +107,7 @@ pub enum CatalogCommand {
     #[serde(rename = "PromoteCopy")]
     PromoteReplica {
         /// The table.
-        table: String,
+        table: RelationName,
         /// The fragment, together with the corresponding ones of co-located tables.
         fragment: String,
         /// The site of the replicas.
@@ -137,7 +138,7 @@ pub enum CatalogCommand {
     #[serde(rename = "RebuildCopy")]
     RebuildReplica {
         /// The table.
-        table: String,
+        table: RelationName,
         /// The fragment, together with the corresponding ones of co-located tables.
         fragment: String,
         /// The site of the replica.
@@ -146,7 +147,7 @@ pub enum CatalogCommand {
     /// ACCEPT DATA LOSS. Returns a lost fragment to service with the rows of one replica.
     AcceptLoss {
         /// The table.
-        table: String,
+        table: RelationName,
         /// The fragment, together with the corresponding ones of co-located tables.
         fragment: String,
         /// The site of the replica that is kept.
@@ -156,32 +157,32 @@ pub enum CatalogCommand {
     #[serde(rename = "Succession")]
     Repartition {
         /// The root table of the co-located group.
-        table: String,
+        table: RelationName,
         /// The step.
         step: RepartitionStep,
     },
     /// DROP INDEX
     DropIndex {
         /// The index's name.
-        name: String,
+        name: RelationName,
     },
     /// CREATE VIEW
     CreateView {
         /// The view's name.
-        name: String,
+        name: RelationName,
         /// The explicit column names, or empty if none were specified.
         columns: Vec<String>,
         /// The defining query.
         query: String,
         /// The names of the relations that the query reads.
-        depends_on: Vec<String>,
+        depends_on: Vec<RelationName>,
         /// OR REPLACE
         replace: bool,
     },
     /// DROP VIEW
     DropView {
         /// The view's name.
-        name: String,
+        name: RelationName,
         /// True if dependent views are dropped too.
         cascade: bool,
     },
@@ -190,7 +191,7 @@ pub enum CatalogCommand {
     /// DROP SEQUENCE
     DropSequence {
         /// The sequence's name.
-        name: String,
+        name: RelationName,
     },
     /// Creates the blob metadata table, unless it exists.
     CreateBlobs,
@@ -202,7 +203,7 @@ pub enum CatalogCommand {
         /// The endpoint's definition.
         definition: Box<EndpointDefinition>,
         /// The names of the relations that its statements reference.
-        depends_on: Vec<String>,
+        depends_on: Vec<RelationName>,
         /// OR REPLACE
         replace: bool,
     },
@@ -227,7 +228,7 @@ pub enum CatalogCommand {
         /// The defining query.
         query: String,
         /// Names of the relations that the query reads.
-        depends_on: Vec<String>,
+        depends_on: Vec<RelationName>,
         /// The automatic refresh interval, in seconds.
         refresh: Option<u64>,
         /// The time at which the query was run.
@@ -238,28 +239,28 @@ pub enum CatalogCommand {
     /// REFRESH MATERIALIZED VIEW. Truncates the view. If `as_of` is set, the caller must insert the new rows.
     Refresh {
         /// The view's name.
-        name: String,
+        name: RelationName,
         /// The time at which the query was run.
         as_of: Option<i64>,
     },
     /// ALTER TOPIC … SET (unknown_fields = …)
     SetUnknownFields {
         /// The topic's name.
-        topic: String,
+        topic: RelationName,
         /// True if unknown fields in broker records are ignored.
         ignored: bool,
     },
     /// ALTER MATERIALIZED VIEW … SET (refresh = …)
     SetRefresh {
         /// The view's name.
-        name: String,
+        name: RelationName,
         /// The automatic refresh interval, in seconds.
         refresh: Option<u64>,
     },
     /// ALTER TOPIC … SET (retention = …)
     SetRetention {
         /// The topic.
-        topic: String,
+        topic: RelationName,
         /// The minimum time for which events are retained, in seconds.
         retention: Option<u64>,
     },
@@ -268,7 +269,7 @@ pub enum CatalogCommand {
         /// The consumer's definition.
         definition: Box<ConsumerDefinition>,
         /// The names of the relations that its statements reference.
-        depends_on: Vec<String>,
+        depends_on: Vec<RelationName>,
         /// OR REPLACE. Pending events are preserved.
         replace: bool,
     },
@@ -280,7 +281,7 @@ pub enum CatalogCommand {
     /// COMMENT ON a table, view or sequence, or a table's column.
     Comment {
         /// The relation.
-        relation: String,
+        relation: RelationName,
         /// The column.
         column: Option<String>,
         /// The comment; `None` removes it.
@@ -337,7 +338,7 @@ pub enum CatalogCommand {
     /// ALTER … OWNER TO, for any kind of relation. Also used to set the owner of a new relation.
     SetOwner {
         /// The relation.
-        relation: String,
+        relation: RelationName,
         /// The new owner.
         owner: String,
     },
@@ -345,17 +346,17 @@ pub enum CatalogCommand {
     #[serde(rename = "TakeAccess")]
     CopyAccess {
         /// The replacement.
-        relation: String,
+        relation: RelationName,
         /// The relation to copy from.
-        from: String,
+        from: RelationName,
     },
     /// Replaces one table with another. The replacement takes over the name, sequences and dependent views of the old
     /// table, which is dropped.
     ReplaceTable {
         /// The replacement table.
-        table: String,
+        table: RelationName,
         /// The table to replace.
-        from: String,
+        from: RelationName,
     },
     /// REASSIGN OWNED
     ReassignOwned {
@@ -373,7 +374,7 @@ pub enum CatalogCommand {
     /// counter.
     RestartSequence {
         /// The sequence's name.
-        name: String,
+        name: RelationName,
     },
 }
 
@@ -381,7 +382,7 @@ pub enum CatalogCommand {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Grant {
     /// The relation's name, or `None` for the schema `public`.
-    pub relation: Option<String>,
+    pub relation: Option<RelationName>,
     /// The privileges.
     pub privileges: Privileges,
     /// The grantees. `None` means PUBLIC.

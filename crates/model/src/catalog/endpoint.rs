@@ -8,7 +8,7 @@
 //!   endpoint. This is checked for each request, because owners and their memberships can change.
 
 use super::{Catalog, NamedObject};
-use crate::{Error, ErrorKind, RelationId, Result, SqlType};
+use crate::{Error, ErrorKind, RelationId, RelationName, Result, SqlType};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -333,7 +333,7 @@ pub fn endpoint_name(method: Method, path: &str) -> String {
 impl Catalog {
     /// Looks up an endpoint by name.
     pub fn endpoint(&self, name: &str) -> Option<&Arc<Endpoint>> {
-        match self.names.get(name)? {
+        match self.names.get(&RelationName::public(name))? {
             NamedObject::Endpoint(id) => self.endpoints.get(id),
             _ => None,
         }
@@ -476,7 +476,7 @@ mod tests {
 
         // Earlier releases accepted this path.
         let (id, definition) = (RelationId(catalog.next_id), definition(Method::Post, "/a/../query"));
-        catalog.names.insert(definition.name(), NamedObject::Endpoint(id));
+        catalog.names.insert(RelationName::public(&definition.name()), NamedObject::Endpoint(id));
         catalog.endpoints.insert(id, Arc::new(Endpoint { id, definition, depends_on: vec![] }));
         assert!(catalog.endpoints_at(&["a", "..", "query"]).is_empty());
         assert_eq!(

@@ -3,7 +3,7 @@
 //! Invariant: all rows of a view come from one execution of its query and are replaced in a single commit.
 
 use super::Catalog;
-use crate::{RelationId, Zone};
+use crate::{RelationId, RelationName, Zone};
 use serde::{Deserialize, Serialize};
 
 /// The metadata that a materialized view has in addition to its table.
@@ -40,7 +40,7 @@ impl RefreshSettings {
 
 impl Catalog {
     /// Looks up a materialized view by name.
-    pub fn materialized(&self, name: &str) -> Option<&MaterializedView> {
+    pub fn materialized(&self, name: impl Into<RelationName>) -> Option<&MaterializedView> {
         self.materialized.get(&self.table(name)?.id).map(|view| &**view)
     }
 }

@@ -5,7 +5,7 @@
 //! - A catalog is immutable. [`Catalog::apply`] takes a [`CatalogCommand`] and returns either a new catalog with the
 //!   next version number or an error.
 //! - Applying a command is deterministic, so the same commands produce the same catalog on every node.
-//! - Tables, fragments, views, sequences, indexes and endpoints share one namespace, as in a PostgreSQL schema.
+//! - Tables, fragments, views, sequences, indexes and endpoints share one namespace in each schema.
 
 mod access;
 mod apply;
@@ -15,6 +15,8 @@ mod endpoint;
 mod group;
 mod leaderless;
 mod materialized;
+mod namespace;
+mod relation_name;
 mod repartition;
 mod table;
 mod topic;
@@ -27,11 +29,13 @@ pub use endpoint::*;
 pub use group::*;
 pub use leaderless::*;
 pub use materialized::*;
+pub use namespace::*;
+pub use relation_name::RelationName;
 pub use repartition::*;
 pub use table::*;
 pub use topic::*;
 
-use crate::{CatalogVersion, FragmentId, NodeId, RelationId, SiteId};
+use crate::{CatalogVersion, DatabaseId, FragmentId, NodeId, RelationId, SchemaId, SiteId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,9 +50,10 @@ use std::sync::Arc;
 /// - 5 adds leaderless tables, repartitioning, salted keys and `auto_split`.
 /// - 6 adds lost fragments, which have no up-to-date replica left.
 /// - 7 adds columns of [exact types](crate::ExactType).
+/// - 8 adds databases, schemas, user-defined types, routines, triggers, policies and special indexes.
 ///
 /// A catalog is written in the oldest format that can represent it. See [`Catalog::written_format`].
-pub const CATALOG_FORMAT: u32 = 7;
+pub const CATALOG_FORMAT: u32 = 8;
 
 /// The oldest [format](CATALOG_FORMAT) that has columns of exact types.
 pub const EXACT_TYPES_FORMAT: u32 = 7;
@@ -71,6 +76,12 @@ pub struct Catalog {
     /// Non-relational sites (object stores, message brokers and cache servers), by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, Arc<Site>>,
+    /// Databases by id.
+    #[serde(default = "initial_databases", skip_serializing_if = "are_initial_databases")]
+    pub databases: BTreeMap<DatabaseId, Arc<Database>>,
+    /// The schemas of all databases, by id.
+    #[serde(default = "initial_schemas", skip_serializing_if = "are_initial_schemas")]
+    pub schemas: BTreeMap<SchemaId, Arc<Schema>>,
     /// Tables by id.
     pub tables: BTreeMap<RelationId, Arc<Table>>,
     /// Views by id.
@@ -103,10 +114,10 @@ pub struct Catalog {
     #[serde(default, skip_serializing_if = "AccessControl::is_empty")]
     pub access: AccessControl,
     /// An index of objects by name, derived from the other fields and maintained by `apply`.
-    pub names: BTreeMap<String, NamedObject>,
+    pub names: BTreeMap<RelationName, NamedObject>,
 }
 
-/// The object that a name in the schema `public` refers to.
+/// The object that a name in a schema refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NamedObject {
     /// A table.
@@ -220,7 +231,7 @@ pub struct View {
     /// The view's ID.
     pub id: RelationId,
     /// The view's name.
-    pub name: String,
+    pub name: RelationName,
     /// The explicit column names, or empty if none were specified.
     pub columns: Vec<String>,
     /// The defining query, as SQL text.
@@ -235,7 +246,7 @@ pub struct Sequence {
     /// The sequence's ID.
     pub id: RelationId,
     /// The sequence's name.
-    pub name: String,
+    pub name: RelationName,
     /// First value.
     pub start: i64,
     /// The step between consecutive values.
@@ -263,6 +274,8 @@ impl Catalog {
             next_id: 16384,
             sites: [(main.id, Arc::new(main))].into(),
             services: BTreeMap::new(),
+            databases: initial_databases(),
+            schemas: initial_schemas(),
             tables: BTreeMap::new(),
             views: BTreeMap::new(),
             sequences: BTreeMap::new(),
@@ -282,6 +295,9 @@ impl Catalog {
     /// Returns the oldest [format](CATALOG_FORMAT) that can represent this catalog. Older releases can therefore open a
     /// catalog that uses no newer features.
     pub fn written_format(&self) -> u32 {
+        if self.needs_format_8() {
+            return 8;
+        }
         if self.uses_exact_types() {
             return EXACT_TYPES_FORMAT;
         }
@@ -301,6 +317,10 @@ impl Catalog {
             && self.services.is_empty()
             && self.table(BLOBS_TABLE).is_none();
         if fits_format_2 { 2 } else { 3 }
+    }
+
+    fn needs_format_8(&self) -> bool {
+        self.uses_namespaces()
     }
 
     /// Returns true if any column has an [exact type](crate::ExactType).
@@ -325,35 +345,36 @@ impl Catalog {
     }
 
     /// Looks up a table by name.
-    pub fn table(&self, name: &str) -> Option<&Arc<Table>> {
-        match self.names.get(name)? {
+    pub fn table(&self, name: impl Into<RelationName>) -> Option<&Arc<Table>> {
+        match self.names.get(&name.into())? {
             NamedObject::Table(id) => self.tables.get(id),
             _ => None,
         }
     }
 
     /// Looks up a view by name.
-    pub fn view(&self, name: &str) -> Option<&Arc<View>> {
-        match self.names.get(name)? {
+    pub fn view(&self, name: impl Into<RelationName>) -> Option<&Arc<View>> {
+        match self.names.get(&name.into())? {
             NamedObject::View(id) => self.views.get(id),
             _ => None,
         }
     }
 
     /// Looks up a sequence by name.
-    pub fn sequence(&self, name: &str) -> Option<&Arc<Sequence>> {
-        match self.names.get(name)? {
+    pub fn sequence(&self, name: impl Into<RelationName>) -> Option<&Arc<Sequence>> {
+        match self.names.get(&name.into())? {
             NamedObject::Sequence(id) => self.sequences.get(id),
             _ => None,
         }
     }
 
     /// Looks up a declared fragment by name and returns its table and its position in that table.
-    pub fn fragment(&self, name: &str) -> Option<(&Arc<Table>, usize)> {
-        match self.names.get(name)? {
+    pub fn fragment(&self, name: impl Into<RelationName>) -> Option<(&Arc<Table>, usize)> {
+        let name = name.into();
+        match self.names.get(&name)? {
             NamedObject::Fragment(id) => {
                 let table = self.tables.get(id)?;
-                let position = table.fragments.iter().position(|f| f.name == name)?;
+                let position = table.fragments.iter().position(|f| f.name == *name)?;
                 Some((table, position))
             }
             _ => None,

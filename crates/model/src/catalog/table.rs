@@ -2,7 +2,7 @@
 //! replication.
 
 use crate::{
-    CatalogVersion, ColumnId, FragmentBounds, FragmentId, Fragmentation, Fragments, IndexId, RelationId,
+    CatalogVersion, ColumnId, FragmentBounds, FragmentId, Fragmentation, Fragments, IndexId, RelationId, RelationName,
     RepartitionState, SiteId, SqlType, Value,
 };
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub struct Table {
     /// The table's ID.
     pub id: RelationId,
     /// The table's name.
-    pub name: String,
+    pub name: RelationName,
     /// Live columns in order. A row holds one value for each.
     pub columns: Vec<Column>,
     /// The next column ID.
@@ -72,6 +72,22 @@ pub struct Column {
     pub hidden: bool,
 }
 
+impl Column {
+    /// Creates a visible, nullable column without a default.
+    pub fn new(id: ColumnId, name: impl Into<String>, ty: SqlType) -> Self {
+        Column {
+            id,
+            name: name.into(),
+            ty,
+            not_null: false,
+            default: None,
+            missing: Value::Null,
+            generated: None,
+            hidden: false,
+        }
+    }
+}
+
 /// The sequence that generates a column's values when none is specified.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Generated {
@@ -96,6 +112,13 @@ pub struct Index {
     pub constraint: bool,
 }
 
+impl Index {
+    /// Creates a non-unique index.
+    pub fn new(id: IndexId, name: impl Into<String>, columns: Vec<ColumnId>) -> Self {
+        Index { id, name: name.into(), columns, unique: false, constraint: false }
+    }
+}
+
 /// A CHECK constraint.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Check {
@@ -103,6 +126,13 @@ pub struct Check {
     pub name: String,
     /// The expression, as SQL.
     pub expression: String,
+}
+
+impl Check {
+    /// Creates a constraint.
+    pub fn new(name: impl Into<String>, expression: impl Into<String>) -> Self {
+        Check { name: name.into(), expression: expression.into() }
+    }
 }
 
 /// A foreign key. It is enforced regardless of where the rows are stored.
@@ -125,6 +155,26 @@ pub struct ForeignKey {
     /// The time at which the constraint is checked.
     #[serde(default, skip_serializing_if = "Deferral::is_never")]
     pub deferral: Deferral,
+}
+
+impl ForeignKey {
+    /// Creates a foreign key without actions that is not deferrable.
+    pub fn new(
+        name: impl Into<String>,
+        columns: Vec<ColumnId>,
+        parent: RelationId,
+        parent_columns: Vec<ColumnId>,
+    ) -> Self {
+        ForeignKey {
+            name: name.into(),
+            columns,
+            parent,
+            parent_columns,
+            on_delete: ReferentialAction::NoAction,
+            on_update: ReferentialAction::NoAction,
+            deferral: Deferral::Never,
+        }
+    }
 }
 
 /// The time at which a constraint is checked.
@@ -262,6 +312,28 @@ pub enum ReadBalance {
 }
 
 impl Table {
+    /// Creates a table that has no key, constraints or fragments yet.
+    pub fn new(id: RelationId, name: RelationName, columns: Vec<Column>) -> Self {
+        Table {
+            id,
+            name,
+            next_column: columns.iter().map(|column| column.id.0).max().unwrap_or(0).saturating_add(1),
+            columns,
+            next_index: 1,
+            key: vec![],
+            primary_key: None,
+            indexes: vec![],
+            checks: vec![],
+            foreign_keys: vec![],
+            fragmentation: Fragmentation::None,
+            fragments: Fragments::default(),
+            replication: Replication::All,
+            read_balance: ReadBalance::RoundRobin,
+            on_replica_down: OnReplicaDown::default(),
+            repartitioning: RepartitionState::default(),
+        }
+    }
+
     /// Returns the position of a fragment.
     pub fn fragment_position(&self, fragment: FragmentId) -> Option<usize> {
         self.fragments.iter().position(|f| f.id == fragment)

@@ -11,7 +11,7 @@
 //! consumer's two tables then store the next offset of each partition and full copies of the dead-lettered records.
 
 use super::{Catalog, NewColumn, NewForeignKey, NewFragmentation, NewTable, ReferentialAction};
-use crate::{RelationId, SqlType};
+use crate::{RelationId, RelationName, SqlType};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -58,7 +58,7 @@ pub struct ConsumerDefinition {
     /// The consumer's name, which is unique among consumers.
     pub name: String,
     /// The topic's name.
-    pub topic: String,
+    pub topic: RelationName,
     /// The original text of the AS clause.
     pub body: String,
     /// The statements to run. In them, the topic's name refers to the current batch of events.
@@ -91,29 +91,24 @@ impl ConsumerDefinition {
     pub const MAX_NAME_BYTES: usize = 40;
 
     /// Returns the name of the consumer's queue table.
-    pub fn queue_table_name(&self) -> String {
-        format!("{SYSTEM_SCHEMA}waiting_{}", self.name)
+    pub fn queue_table_name(&self) -> RelationName {
+        RelationName::public(&format!("{SYSTEM_SCHEMA}waiting_{}", self.name))
     }
 
     /// Returns the name of the table of dead-lettered events.
-    pub fn dead_letter_table_name(&self) -> String {
-        format!("{SYSTEM_SCHEMA}rejected_{}", self.name)
+    pub fn dead_letter_table_name(&self) -> RelationName {
+        RelationName::public(&format!("{SYSTEM_SCHEMA}rejected_{}", self.name))
     }
 
     /// Returns the definitions of the queue table and the dead-letter table, in that order.
     pub(super) fn tables(&self) -> [NewTable; 2] {
-        let table = |name: String, extra_columns: Vec<NewColumn>| {
+        let table = |name: RelationName, extra_columns: Vec<NewColumn>| {
             let columns = std::iter::once(NewColumn::required(EVENT_ID, SqlType::Uuid)).chain(extra_columns).collect();
             let mut table = NewTable::system_table(name, columns, &[EVENT_ID]);
             // Deleting an event also deletes its pending or dead-letter entry.
             table.foreign_keys.push(NewForeignKey {
-                name: None,
-                columns: vec![EVENT_ID.to_owned()],
-                parent: self.topic.clone(),
-                parent_columns: vec![],
                 on_delete: ReferentialAction::Cascade,
-                on_update: ReferentialAction::NoAction,
-                deferral: Default::default(),
+                ..NewForeignKey::new(vec![EVENT_ID.to_owned()], self.topic.clone())
             });
             table.fragmentation = NewFragmentation::Derived { parent: self.topic.clone(), column: EVENT_ID.to_owned() };
             table
@@ -174,7 +169,7 @@ impl Catalog {
     }
 
     /// Returns true if a topic with this name exists.
-    pub fn is_topic(&self, name: &str) -> bool {
+    pub fn is_topic(&self, name: impl Into<RelationName>) -> bool {
         self.table(name).is_some_and(|table| self.topics.contains_key(&table.id))
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 fn table(conflict: Conflict) -> Result<Arc<Table>> {
     let column = |name: &str, ty, merge| {
         let (name, missing) = (name.to_owned(), Value::Null);
-        NewColumn { name, ty, not_null: true, default: None, missing, identity: None, merge }
+        NewColumn { not_null: true, missing, merge, ..NewColumn::new(name, ty) }
     };
     let mut columns: Vec<_> = ["k", "a", "b"].map(|name| column(name, SqlType::Int8, None)).into();
     if conflict == Conflict::Crdt {

@@ -19,8 +19,8 @@
 use super::entry::{self, Batch, CommitMarker, corruption_error};
 use crate::rows;
 use atoll_model::{
-    ClusterId, Column, ColumnId, Error, ErrorKind, FragmentId, Fragmentation, OnReplicaDown, ReadBalance, RelationId,
-    Replication, Result, Row, SiteEngine, SiteId, SqlType, Table, Value,
+    ClusterId, Column, ColumnId, Error, ErrorKind, FragmentId, OnReplicaDown, RelationId, RelationName, Result, Row,
+    SiteEngine, SiteId, SqlType, Table, Value,
 };
 use atoll_ports::group::RESTORE_COUNT;
 use atoll_ports::site::{Branch, BranchOptions, KeyRange, LockMode, LockWait, Replica, RowChange, ScanRequest, Site};
@@ -488,33 +488,18 @@ impl MemberStore {
 
 fn log_table(id: RelationId, group: &str, declares_key: bool) -> Arc<Table> {
     let columns = [("kind", SqlType::Int8), ("a", SqlType::Int8), ("b", SqlType::Int8), ("body", SqlType::Bytea)];
-    let column = |((name, ty), id): ((&str, SqlType), u16)| Column {
-        id: ColumnId(id),
-        name: name.to_owned(),
-        ty,
-        not_null: true,
-        default: None,
-        missing: Value::Null,
-        generated: None,
-        hidden: false,
-    };
+    let column =
+        |((name, ty), id): ((&str, SqlType), u16)| Column { not_null: true, ..Column::new(ColumnId(id), name, ty) };
     Arc::new(Table {
-        id,
-        name: format!("log of replica group {group}"),
-        columns: columns.into_iter().zip(1..).map(column).collect(),
         next_column: 5,
-        next_index: 1,
         key: [1, 2, 3].map(ColumnId).into(),
         primary_key: declares_key.then(|| "log_pkey".to_owned()),
-        indexes: vec![],
-        checks: vec![],
-        foreign_keys: vec![],
-        fragmentation: Fragmentation::None,
-        fragments: Default::default(),
-        replication: Replication::All,
-        read_balance: ReadBalance::RoundRobin,
         on_replica_down: OnReplicaDown::Refuse,
-        repartitioning: Default::default(),
+        ..Table::new(
+            id,
+            RelationName::public(&format!("log of replica group {group}")),
+            columns.into_iter().zip(1..).map(column).collect(),
+        )
     })
 }
 

@@ -76,9 +76,9 @@ pub(super) fn log_failure(replica: &Replica, outcome: Result<()>) {
     let Err(error) = outcome else { return };
     let (table, fragment) = (&replica.table.name, replica.fragment);
     if matches!(error.kind(), SiteUnavailable | SerializationFailure | LockTimeout | Deadlock | AdminShutdown) {
-        tracing::debug!(table, %fragment, %error, "replication of a leaderless table is delayed");
+        tracing::debug!(%table, %fragment, %error, "replication of a leaderless table is delayed");
     } else {
-        tracing::warn!(table, %fragment, %error, "could not replicate a leaderless table");
+        tracing::warn!(%table, %fragment, %error, "could not replicate a leaderless table");
     }
 }
 
@@ -174,7 +174,7 @@ impl Replicator {
 
     pub(super) async fn mark_void(&self, replica: &Replica) -> Result<()> {
         let (table, fragment) = (&replica.table.name, replica.fragment);
-        tracing::warn!(table, %fragment, "a replica has lost writes that others have, possibly after a restore; rebuilding it");
+        tracing::warn!(%table, %fragment, "a replica has lost writes that others have, possibly after a restore; rebuilding it");
         self.store.mark_invalid(replica).await
     }
 

@@ -116,7 +116,7 @@ impl Replicator {
         self.store.accept_loss(&fragment_info.replica(local.site)).await?;
         self.changed.send_replace(());
         let (table, fragment) = (&fragment_info.table.name, &fragment_info.fragment().name);
-        tracing::warn!(table, fragment, "data loss was accepted; the fragment serves the rows that its replicas had");
+        tracing::warn!(%table, fragment, "data loss was accepted; the fragment serves the rows that its replicas had");
         Ok(())
     }
 

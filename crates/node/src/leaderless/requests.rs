@@ -81,7 +81,7 @@ fn ignore_old_release<T: Default>(table: &Table, outcome: Result<T>) -> Result<T
     match outcome {
         Err(error) if error.kind() == ErrorKind::NotSupported => {
             let table = &table.name;
-            tracing::warn!(table, "could not copy request IDs to the new fragments on a node of an older release");
+            tracing::warn!(%table, "could not copy request IDs to the new fragments on a node of an older release");
             Ok(T::default())
         }
         outcome => outcome,

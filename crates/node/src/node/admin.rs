@@ -5,7 +5,7 @@ use crate::replicas::{self, ReplicaManager};
 use crate::term::NodeRequest;
 use crate::verify;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, ErrorKind, Result, SiteId};
+use atoll_model::{Error, ErrorKind, RelationName, Result, SiteId};
 use atoll_ports::cluster::{Maintenance, MoveRequest, RebalanceRequest};
 use atoll_ports::group::GroupElection;
 use atoll_ports::repair::Repair;
@@ -38,7 +38,7 @@ impl Maintenance for Admin {
         true
     }
 
-    async fn cancel_move(&self, table: &str, fragment: &str) -> Result<()> {
+    async fn cancel_move(&self, table: &RelationName, fragment: &str) -> Result<()> {
         replicas::cancel_move(&self.node, table, fragment).await
     }
 
@@ -75,7 +75,7 @@ impl Maintenance for Admin {
         }
     }
 
-    fn verify(&self, tables: Option<Vec<String>>) -> BoxStream<'static, Result<VerifyEvent>> {
+    fn verify(&self, tables: Option<Vec<RelationName>>) -> BoxStream<'static, Result<VerifyEvent>> {
         verify::verify(self.node.clone(), tables)
     }
 

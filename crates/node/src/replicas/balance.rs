@@ -14,7 +14,8 @@ use crate::serving::maintenance_options;
 use crate::term::NodeRequest;
 use crate::transaction::Txn;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, NodeId, Result, Site, SiteEngine, SiteId, Table,
+    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, NodeId, RelationName, Result, Site, SiteEngine, SiteId,
+    Table,
 };
 use atoll_ports::cluster::{MoveRequest, NodeInfo, RebalanceRequest, SiteInfo, Transaction as _};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +35,7 @@ const REBALANCE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// A set of co-located fragments that move together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct MoveUnit {
-    table: String,
+    table: RelationName,
     fragment: String,
     /// The site of the replica on each node.
     replicas: BTreeMap<NodeId, SiteId>,
@@ -318,7 +319,8 @@ mod tests {
 
     #[test]
     fn spreads_each_table_before_balancing_bytes() {
-        let table_unit = |table: &str, bytes, node| MoveUnit { table: table.into(), ..unit(bytes, &[node]) };
+        let table_unit =
+            |table: &str, bytes, node| MoveUnit { table: RelationName::public(table), ..unit(bytes, &[node]) };
         let all = nodes(&[1, 2, 3, 4]);
         // With fewer fragments than nodes, one node always has no large fragment.
         let mut units: Vec<MoveUnit> = (1..=3).map(|n| table_unit("large", 1_000_000, n)).collect();

@@ -6,7 +6,7 @@ use crate::context::NodeContext;
 use crate::serving::maintenance_options;
 use crate::term::NodeRequest;
 use crate::transaction::Txn;
-use atoll_model::{CatalogCommand, Error, ErrorKind, Result, SiteId, Table};
+use atoll_model::{CatalogCommand, Error, ErrorKind, RelationName, Result, SiteId, Table};
 use atoll_ports::cluster::{MoveInfo, MoveRequest, SiteInfo, Transaction as _};
 use atoll_ports::site::BranchOptions;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(crate) async fn move_fragment(manager: &ReplicaManager, request: MoveRequest
 }
 
 /// Waits a limited time for an earlier replica on the target site to be purged.
-async fn wait_for_purge(node: &Arc<NodeContext>, table: &str, fragment: &str, to: &str) {
+async fn wait_for_purge(node: &Arc<NodeContext>, table: &RelationName, fragment: &str, to: &str) {
     let catalog = node.catalog.latest();
     let (Ok((table, position)), Some(site)) = (catalog.fragment_named(Some(table), fragment), catalog.site(to)) else {
         return;
@@ -86,7 +86,7 @@ pub(crate) fn backfill_error(manager: &ReplicaManager, replica: ReplicaKey) -> O
 }
 
 /// Cancels a move.
-pub(crate) async fn cancel_move(node: &Arc<NodeContext>, table: &str, fragment: &str) -> Result<()> {
+pub(crate) async fn cancel_move(node: &Arc<NodeContext>, table: &RelationName, fragment: &str) -> Result<()> {
     apply(node, CatalogCommand::CancelMove { table: table.into(), fragment: fragment.into() }).await?;
     node.serving.wake.notify_one();
     node.serving.step_finished.notify_waiters();
@@ -118,7 +118,7 @@ pub(crate) fn list_moves(manager: &ReplicaManager) -> Vec<MoveInfo> {
             Some(Pass::Done) => "switching",
         };
         MoveInfo {
-            table: table.name.clone(),
+            table: table.name.to_string(),
             fragment: fragment.name.clone(),
             source: replaces.map(site),
             target: site(to),

@@ -46,7 +46,7 @@ pub(crate) async fn create_missing_tables(definitions: &IndexedCatalog, site: &d
                     // Only log the error. Statements on this table keep failing, but the other replicas at the site can
                     // still be rebuilt.
                     Err(error) if !super::is_transient(&error) => {
-                        tracing::error!(table = table.name, site = %id, %error, "could not recreate a table");
+                        tracing::error!(table = %table.name, site = %id, %error, "could not recreate a table");
                     }
                     created => created?,
                 },
@@ -103,6 +103,6 @@ async fn create(site: &dyn Site, replica: &Replica) -> Result<()> {
     let branch = site.begin(maintenance_options()).await?;
     branch.define(replica, None).await?;
     branch.commit().await?;
-    tracing::info!(table = replica.table.name, fragment = %replica.fragment, site = %replica.site, "recreated a table");
+    tracing::info!(table = %replica.table.name, fragment = %replica.fragment, site = %replica.site, "recreated a table");
     Ok(())
 }

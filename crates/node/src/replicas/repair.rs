@@ -67,7 +67,7 @@ pub(crate) async fn repair(manager: &ReplicaManager, repair: Repair) -> Result<V
     let catalog = manager.node.catalog.latest();
     match repair {
         Repair::Rebuild { table, fragment, site, wait } => {
-            let (table, position) = catalog.fragment_named(table.as_deref(), &fragment)?;
+            let (table, position) = catalog.fragment_named(table.as_ref(), &fragment)?;
             // Co-located replicas catch up together, but leaderless replicas are rebuilt individually.
             let table = if table.leaderless().is_some() { table } else { catalog.root_of(table) };
             rebuild(manager, table, position, site_named(&catalog, &site)?, wait).await?;
@@ -114,7 +114,7 @@ async fn accept_losses(node: &Arc<NodeContext>, catalog: &Catalog, scope: &LossS
     let (fragments, not_lost_message): (Vec<(&Arc<Table>, usize)>, String) = match scope {
         LossScope::Fragment { table, fragment, keep: site } => {
             keep = site.as_ref().map(|site| site_named(catalog, site)).transpose()?;
-            let table_and_position = catalog.fragment_named(table.as_deref(), fragment)?;
+            let table_and_position = catalog.fragment_named(table.as_ref(), fragment)?;
             (vec![table_and_position], format!("fragment \"{fragment}\" is not lost"))
         }
         LossScope::Table(name) => {

@@ -54,7 +54,7 @@ fn initial_move_info(catalog: &Catalog, root: &Table) -> MoveInfo {
     let sites: BTreeSet<String> =
         root.target_fragments().iter().flat_map(|f| &f.replicas).map(|s| catalog.site_name(*s)).collect();
     MoveInfo {
-        table: root.name.clone(),
+        table: root.name.to_string(),
         fragment: sources.join(", "),
         source: None,
         target: Vec::from_iter(sites).join(", "),
@@ -146,7 +146,7 @@ impl RepartitionTask {
             .is_some_and(|current| current.repartitioning.generation > self.root.repartitioning.generation)
         {
             let targets: Vec<&str> = self.root.target_fragments().iter().map(|target| target.name.as_str()).collect();
-            tracing::info!(table, targets = targets.join(", "), "new fragments are now serving");
+            tracing::info!(%table, targets = targets.join(", "), "new fragments are now serving");
             splits.record_outcome(self.id, "done", None);
         } else if splits.abort_error(self.id).is_none() {
             splits.record_outcome(self.id, "cancelled", None);
@@ -164,7 +164,7 @@ impl RepartitionTask {
         let is_transient = replicas::is_transient(&error)
             || matches!(error.kind(), AdminShutdown | CannotConnectNow | CoordinatorChanged);
         if (is_transient && !is_down_too_long) || matches!(self.steps.front(), Some(TaskStep::Abort(_))) {
-            tracing::info!(table = self.root.name, %error, "repartition is delayed");
+            tracing::info!(table = %self.root.name, %error, "repartition is delayed");
         } else {
             self.steps = [TaskStep::Abort(error)].into();
         }
@@ -307,7 +307,7 @@ impl RepartitionTask {
     async fn abort(&self, manager: &SplitManager, error: &Error) -> Result<()> {
         let txn = self.begin_with_catalog_lock(&manager.node).await?;
         txn.apply(execute::step_command(&self.root.name, RepartitionStep::Abort)).await?;
-        tracing::error!(table = self.root.name, %error, "aborting repartition");
+        tracing::error!(table = %self.root.name, %error, "aborting repartition");
         // Record the error before committing, so that waiting sessions find it.
         manager.record_outcome(self.id, "failed", Some(error.clone()));
         txn.commit().await.map(drop)

@@ -11,8 +11,8 @@ use crate::serving::maintenance_options;
 use crate::term::NodeRequest;
 use crate::transaction::Txn;
 use atoll_model::{
-    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, RelationId, RepartitionOp, RepartitionStep, Result,
-    SiteId, Table,
+    Catalog, CatalogCommand, Error, ErrorKind, FragmentBounds, RelationId, RelationName, RepartitionOp,
+    RepartitionStep, Result, SiteId, Table,
 };
 use atoll_ports::cluster::{SiteInfo, Transaction as _};
 use atoll_ports::site::BranchOptions;
@@ -38,14 +38,14 @@ pub(super) struct StartedRepartition {
     pub(super) targets: Vec<String>,
 }
 
-pub(super) async fn repartition(manager: &SplitManager, table: &str, operation: RepartitionOp) -> Result<()> {
+pub(super) async fn repartition(manager: &SplitManager, table: &RelationName, operation: RepartitionOp) -> Result<()> {
     wait_for(manager, &begin(&manager.node, table, operation, false).await?).await
 }
 
 /// Starts a repartition. A repartition that runs entirely under table locks has already finished when this returns.
 pub(super) async fn begin(
     node: &Arc<NodeContext>,
-    table: &str,
+    table: &RelationName,
     mut operation: RepartitionOp,
     by_load: bool,
 ) -> Result<StartedRepartition> {
@@ -74,12 +74,12 @@ pub(super) async fn begin(
     Ok(StartedRepartition { table: root.id, id: first.id, generation: root.repartitioning.generation, targets })
 }
 
-pub(super) fn step_command(table: &str, step: RepartitionStep) -> CatalogCommand {
+pub(super) fn step_command(table: &RelationName, step: RepartitionStep) -> CatalogCommand {
     CatalogCommand::Repartition { table: table.to_owned(), step }
 }
 
 /// Switches to the target fragments and commits.
-pub(super) async fn switch(node: &Arc<NodeContext>, txn: &Txn, table: &str) -> Result<()> {
+pub(super) async fn switch(node: &Arc<NodeContext>, txn: &Txn, table: &RelationName) -> Result<()> {
     txn.apply(step_command(table, RepartitionStep::Switch)).await?;
     let _serving = node.serving.lock_serving_exclusive().await?;
     txn.commit().await.map(drop)

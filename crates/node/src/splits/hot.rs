@@ -8,7 +8,7 @@ use super::load::{self, Load};
 use super::policy::{self, Decision, MAX_FRAGMENTS, Policy, SplitObstacle};
 use super::{SplitManager, execute};
 use crate::rows::Describe;
-use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, RepartitionOp, Result, Table};
+use atoll_model::{Error, ErrorKind, Fragmentation, RelationId, RelationName, RepartitionOp, Result, Table};
 use atoll_ports::splits::HotFragment;
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -43,16 +43,16 @@ pub(super) async fn run(manager: Weak<SplitManager>) {
                 Some(Decision::Merge(a, b)) => RepartitionOp::Merge(name(a), name(b)),
                 None => continue,
             };
-            tracing::info!(table = root.name, reshape = ?operation, "repartitioning a table because of its load");
+            tracing::info!(table = %root.name, reshape = ?operation, "repartitioning a table because of its load");
             if let Err(error) = execute::begin(&manager.node, &root.name, operation, true).await {
-                tracing::info!(table = root.name, %error, "could not start load-based repartition");
+                tracing::info!(table = %root.name, %error, "could not start load-based repartition");
             }
         }
     }
 }
 
 /// Splits the hot fragments now, and waits for the splits to finish.
-pub(super) async fn split_now(manager: &SplitManager, table: Option<&str>) -> Result<Vec<HotFragment>> {
+pub(super) async fn split_now(manager: &SplitManager, table: Option<&RelationName>) -> Result<Vec<HotFragment>> {
     let catalog = manager.node.catalog.latest();
     let roots: Vec<&Arc<Table>> = match table {
         Some(name) => {
@@ -86,7 +86,7 @@ pub(super) async fn split_now(manager: &SplitManager, table: Option<&str>) -> Re
                 100.0 * weights[fragment_index] / weights.iter().sum::<f64>()
             );
             hot_fragments.push(HotFragment {
-                table: root.name.clone(),
+                table: root.name.to_string(),
                 fragment: root.fragments[fragment_index].name.clone(),
                 action,
                 detail,

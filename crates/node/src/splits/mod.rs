@@ -30,7 +30,7 @@ use crate::context::{CatalogObserver, NodeContext};
 use crate::meter;
 use crate::term::NodeRequest;
 use atoll_macros::dyn_async;
-use atoll_model::{Error, FragmentId, RepartitionOp, Result};
+use atoll_model::{Error, FragmentId, RelationName, RepartitionOp, Result};
 use atoll_ports::cluster::MoveInfo;
 use atoll_ports::splits::{FragmentLoad, HotFragment, Splitter};
 use futures::future::try_join_all;
@@ -120,11 +120,11 @@ impl CatalogObserver for SplitManager {
 
 #[dyn_async]
 impl Splitter for SplitManager {
-    async fn repartition(&self, table: &str, operation: RepartitionOp) -> Result<()> {
+    async fn repartition(&self, table: &RelationName, operation: RepartitionOp) -> Result<()> {
         execute::repartition(self, table, operation).await
     }
 
-    async fn split_hot(&self, table: Option<&str>) -> Result<Vec<HotFragment>> {
+    async fn split_hot(&self, table: Option<&RelationName>) -> Result<Vec<HotFragment>> {
         hot::split_now(self, table).await
     }
 

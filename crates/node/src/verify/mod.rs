@@ -17,7 +17,9 @@ use crate::misplaced::{ParentReplica, find_misplaced};
 use crate::route;
 use crate::rows::Describe;
 use crate::transaction::Txn;
-use atoll_model::{Error, ErrorKind, FragmentBounds, Fragmentation, ParticipantId, Result, SiteId, Table, Value};
+use atoll_model::{
+    Error, ErrorKind, FragmentBounds, Fragmentation, ParticipantId, RelationName, Result, SiteId, Table, Value,
+};
 use atoll_ports::cluster::{TableLock, Transaction as _};
 use atoll_ports::digest::Digest;
 use atoll_ports::site::{BranchOptions, Isolation, KeyRange};
@@ -39,14 +41,20 @@ const MAX_ATTEMPTS: u32 = 5;
 const MAX_KEY_CHARS: usize = 200;
 
 /// Verifies the given tables, or all tables if `None`.
-pub(crate) fn verify(node: Arc<NodeContext>, tables: Option<Vec<String>>) -> BoxStream<'static, Result<VerifyEvent>> {
+pub(crate) fn verify(
+    node: Arc<NodeContext>,
+    tables: Option<Vec<RelationName>>,
+) -> BoxStream<'static, Result<VerifyEvent>> {
     stream::once(begin(node, tables)).try_flatten().boxed()
 }
 
-async fn begin(node: Arc<NodeContext>, tables: Option<Vec<String>>) -> Result<BoxStream<'static, Result<VerifyEvent>>> {
+async fn begin(
+    node: Arc<NodeContext>,
+    tables: Option<Vec<RelationName>>,
+) -> Result<BoxStream<'static, Result<VerifyEvent>>> {
     let definitions = node.catalog.current.load_full();
     let is_named = tables.is_some();
-    let names: BTreeSet<String> = match tables {
+    let names: BTreeSet<RelationName> = match tables {
         Some(names) => names.into_iter().collect(),
         None => definitions.tables.values().map(|table| table.name.clone()).collect(),
     };
@@ -68,7 +76,7 @@ fn undefined(name: &str) -> Error {
     Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"))
 }
 
-async fn verify_table(node: Arc<NodeContext>, name: String, is_named: bool) -> Result<Vec<VerifyEvent>> {
+async fn verify_table(node: Arc<NodeContext>, name: RelationName, is_named: bool) -> Result<Vec<VerifyEvent>> {
     let options = BranchOptions { isolation: Isolation::RepeatableRead, read_only: true, ..BranchOptions::default() };
     let mut attempt = 0;
     loop {
@@ -135,7 +143,7 @@ impl<'t> Verifier<'t> {
             branches.insert(participant, SnapshotBranch::of(txn.snapshots().branch_for_read(site).await?));
         }
         let summary =
-            Summary { table: table.name.clone(), fragments: table.fragments.len() as u64, ..Summary::default() };
+            Summary { table: table.name.to_string(), fragments: table.fragments.len() as u64, ..Summary::default() };
         Ok(Verifier { txn, table, parent, branches, unreachable, findings: vec![], summary })
     }
 
@@ -200,7 +208,7 @@ impl<'t> Verifier<'t> {
                     let cause = replica.as_ref().err().or_else(|| participant.and_then(|p| self.unreachable.get(&p)));
                     let reason = cause.map_or_else(String::new, checked_replica::error_line);
                     self.findings.push(Finding {
-                        table: Some(self.table.name.clone()),
+                        table: Some(self.table.name.to_string()),
                         fragment: Some(fragment.name.clone()),
                         site: name,
                         kind: FindingKind::Unavailable,
@@ -396,7 +404,7 @@ the key differently"
         detail: String,
     ) {
         self.findings.push(Finding {
-            table: Some(self.table.name.clone()),
+            table: Some(self.table.name.to_string()),
             fragment: Some(checked_replica.fragment.clone()),
             site: checked_replica.site.clone(),
             kind,

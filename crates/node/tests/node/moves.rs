@@ -383,7 +383,7 @@ async fn moves_fragments_between_embedded_sites() -> atoll_model::Result<()> {
         );
     }
     assert_eq!(
-        error_kind(test_node.node.maintenance().cancel_move("t", "t_a").await),
+        error_kind(test_node.node.maintenance().cancel_move(&"t".into(), "t_a").await),
         Some(ErrorKind::NotInPrerequisiteState)
     );
     Ok(())
@@ -408,7 +408,7 @@ async fn move_can_be_cancelled_and_restarted() -> atoll_model::Result<()> {
     let writer = test_node.node.begin(long_lock_timeout());
     fixture::insert(&*writer, "t", vec![row(9000, 1, 9000)]).await?;
     let canceller = test_node.node.clone();
-    let cancel_task = tokio::spawn(async move { canceller.maintenance().cancel_move("t", "t_a").await });
+    let cancel_task = tokio::spawn(async move { canceller.maintenance().cancel_move(&"t".into(), "t_a").await });
     tokio::time::sleep(Duration::from_millis(50)).await;
     writer.commit().await?;
     let (move_result, cancel_result) = (move_task.await, cancel_task.await);
@@ -457,15 +457,8 @@ async fn co_located_tables_move_together() -> atoll_model::Result<()> {
 async fn schema_can_change_during_move() -> atoll_model::Result<()> {
     let test_node = embedded_fixture().await?;
     test_node.node.maintenance().move_fragment(MoveRequest { wait: false, ..move_request("t_a", "s3") }).await?;
-    let add = atoll_model::NewColumn {
-        name: "extra".into(),
-        ty: atoll_model::SqlType::Int4,
-        not_null: false,
-        default: None,
-        missing: int(7),
-        identity: None,
-        merge: None,
-    };
+    let add =
+        atoll_model::NewColumn { missing: int(7), ..atoll_model::NewColumn::new("extra", atoll_model::SqlType::Int4) };
     test_node
         .ddl(CatalogCommand::AlterTable { table: "t".into(), change: TableChange::AddColumn(add) })
         .await
@@ -504,7 +497,9 @@ async fn row_lock_blocks_switch_to_new_replica() -> atoll_model::Result<()> {
     let test_node = embedded_fixture().await?;
     let first_replica_site = |name: &str| {
         let catalog = test_node.node.catalog();
-        let replicas = catalog.fragment(name).map(|(t, position)| t.fragments[position].replicas.clone());
+        let replicas = catalog
+            .fragment(atoll_model::RelationName::public(name))
+            .map(|(t, position)| t.fragments[position].replicas.clone());
         replicas.and_then(|sites| Some(catalog.sites.get(sites.first()?)?.name.clone()))
     };
     let fragment = FragmentRef { table: test_node.table("t"), position: 0 };

@@ -6,7 +6,7 @@ use crate::fixture::{
 };
 use crate::rig::*;
 use atoll_model::ReferentialAction::NoAction;
-use atoll_model::{CatalogCommand, ErrorKind, NewColumn, OptionChange, SqlType, TableChange};
+use atoll_model::{CatalogCommand, ErrorKind, NewColumn, OptionChange, RelationName, SqlType, TableChange};
 use atoll_ports::cluster::Cluster;
 use std::time::Duration;
 
@@ -23,15 +23,8 @@ fn replica_table_count(rig: &Rig, database_index: usize) -> TestResult<i64> {
 }
 
 fn add_column(name: &str) -> CatalogCommand {
-    let column = NewColumn {
-        name: name.into(),
-        ty: SqlType::parse("int").expect("int is a valid type"),
-        not_null: false,
-        default: None,
-        missing: int(7),
-        identity: None,
-        merge: None,
-    };
+    let column =
+        NewColumn { missing: int(7), ..NewColumn::new(name, SqlType::parse("int").expect("int is a valid type")) };
     CatalogCommand::AlterTable { table: "accounts".into(), change: TableChange::AddColumn(column) }
 }
 
@@ -100,7 +93,7 @@ fn a_crash_at_any_step_leaves_both_or_neither(engines: [Engine; 2]) -> TestResul
         let completed = acknowledged && incarnation.faults.steps().len() <= step;
         rig.restart_node()?;
         rig.wait_until_resolved()?;
-        let exists = rig.node().catalog().table(&name).is_some();
+        let exists = rig.node().catalog().table(RelationName::public(&name)).is_some();
         assert!(exists || !acknowledged, "{name}");
         if exists {
             created_count += 1;

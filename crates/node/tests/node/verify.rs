@@ -3,7 +3,7 @@
 use crate::fixture::{self, derived, fully_replicated, insert, int, table, text};
 use crate::rig::database::Database;
 use crate::rig::*;
-use atoll_model::{CatalogCommand, Error, ErrorKind, NewTable, SqlType, TableChange, Value};
+use atoll_model::{CatalogCommand, Error, ErrorKind, NewTable, RelationName, SqlType, TableChange, Value};
 use atoll_ports::cluster::Cluster;
 use atoll_ports::verify::{Finding, FindingKind, Summary, VerifyEvent};
 use futures::TryStreamExt as _;
@@ -27,7 +27,7 @@ over_engines!(
 
 /// Runs VERIFY and returns its findings and per-table summaries.
 fn verify(rig: &Rig, tables: Option<&[&str]>) -> TestResult<(Vec<Finding>, Vec<Summary>)> {
-    let tables = tables.map(|tables| tables.iter().map(|t| (*t).to_owned()).collect());
+    let tables = tables.map(|tables| tables.iter().map(|t| RelationName::public(t)).collect());
     let events: Vec<VerifyEvent> = rig.incarnation().block_on(rig.node().maintenance().verify(tables).try_collect())?;
     let (mut findings, mut summaries) = (vec![], vec![]);
     for event in events {
@@ -87,7 +87,7 @@ fn is_maria(rig: &Rig, database_index: usize) -> bool {
 /// column.
 fn run_directly(rig: &Rig, database_index: usize, table: &str, fragment: usize, sql: &str) -> TestResult {
     let catalog = rig.node().catalog();
-    let table = catalog.table(table).ok_or("no such table")?;
+    let table = catalog.table(RelationName::public(table)).ok_or("no such table")?;
     let maria = is_maria(rig, database_index);
     let id = table.fragments[fragment].id;
     let mut sql = sql.replace("@f", &if maria { format!("f{id}") } else { format!("atoll.f{id}") });

@@ -11,7 +11,7 @@ use crate::repair::Repair;
 use crate::site::{FragmentStatistics, SiteTable};
 use crate::verify::VerifyEvent;
 use atoll_macros::dyn_async;
-use atoll_model::{FragmentId, RelationId, Result, SiteId, Table};
+use atoll_model::{FragmentId, RelationId, RelationName, Result, SiteId, Table};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
@@ -101,7 +101,7 @@ pub trait Maintenance: Send + Sync {
     ///
     /// # Errors
     /// `NotInPrerequisiteState` if the fragment is not being moved.
-    async fn cancel_move(&self, table: &str, fragment: &str) -> Result<()>;
+    async fn cancel_move(&self, table: &RelationName, fragment: &str) -> Result<()>;
 
     /// Rebuilds a replica or accepts data loss. Returns a message for each fragment that was changed.
     ///
@@ -157,7 +157,7 @@ pub trait Maintenance: Send + Sync {
     /// # Errors
     /// The stream may yield `UndefinedTable` or `LockTimeout`. A problem with a single replica is reported as a finding
     /// instead.
-    fn verify(&self, tables: Option<Vec<String>>) -> BoxStream<'static, Result<VerifyEvent>>;
+    fn verify(&self, tables: Option<Vec<RelationName>>) -> BoxStream<'static, Result<VerifyEvent>>;
 }
 
 /// The data behind the `atoll.*` system views.

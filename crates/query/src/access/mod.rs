@@ -12,12 +12,15 @@ pub use advisory::{AdvisoryCall, AdvisoryScope};
 pub use random::RandomGenerator;
 pub use totals::{StatementTotals, Totals};
 
-use atoll_model::{Consumer, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
+use atoll_model::{Consumer, DatabaseId, FragmentId, RelationId, Result, Row, Sequence, SiteId, Table, Zone};
 use futures::future::BoxFuture;
 use std::fmt;
 use std::sync::Arc;
 
-/// The session's user, role and time zone, on which the constants in its plans depend.
+/// The default of the setting `search_path`.
+pub const DEFAULT_SEARCH_PATH: &str = "\"$user\", public";
+
+/// The session's roles, time zone and namespace, on which the names and constants in its plans depend.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
     /// The user that connected.
@@ -26,13 +29,26 @@ pub struct Identity {
     pub current_user: Arc<str>,
     /// The session's time zone.
     pub zone: Zone,
+    /// The database that the session is connected to.
+    pub database: DatabaseId,
+    /// The value of the setting `search_path`.
+    pub search_path: Arc<str>,
+    /// The name of the session's temporary schema, once the session has needed one.
+    pub temporary_schema: Option<Arc<str>>,
 }
 
 impl Identity {
     /// Creates the identity of a newly connected user, in UTC.
     pub fn of(user: &str) -> Self {
         let user: Arc<str> = user.into();
-        Identity { session_user: user.clone(), current_user: user, zone: Zone::UTC }
+        Identity {
+            session_user: user.clone(),
+            current_user: user,
+            zone: Zone::UTC,
+            database: DatabaseId::DEFAULT,
+            search_path: DEFAULT_SEARCH_PATH.into(),
+            temporary_schema: None,
+        }
     }
 }
 

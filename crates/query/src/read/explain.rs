@@ -174,7 +174,7 @@ impl Report<'_> {
     fn reduction(&self, r: &Reduction) -> String {
         let kept: Vec<&str> =
             r.kept.iter().map(|fragment_index| r.table.fragments[*fragment_index].name.as_str()).collect();
-        let name = if r.name == r.table.name { r.name.clone() } else { format!("{} {}", r.table.name, r.name) };
+        let name = if r.name == *r.table.name { r.name.clone() } else { format!("{} {}", r.table.name, r.name) };
         let list = if kept.is_empty() { "none".to_owned() } else { kept.join(", ") };
         let mut line = format!("Fragments of {name}: {} of {} ({list})", r.kept.len(), r.total);
         if r.kept.len() < r.total && !r.predicates.is_empty() {

@@ -31,7 +31,7 @@ pub fn evaluate_constant(
     let now = TimestampTz::from_unix_micros(session.map_or_else(clock::now, |session| session.transaction_start()));
     let environment = StatementEnvironment::detached(Settings { now, ..Settings::with_zone(&identity.zone)? });
     let (settings, column_type) = (&environment.settings, datums::type_of(ty)?);
-    let context = Context { schema: &CatalogSchema::new(definitions), settings, text: "" };
+    let context = Context { schema: &CatalogSchema::new(definitions, identity), settings, text: "" };
     let plan = context.value(expr, &column_type).map_err(Error::without_position)?;
     let mut value = Expr::default();
     plan.root.walk_exprs(&mut |bound| value = bound.clone());

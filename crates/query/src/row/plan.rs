@@ -115,7 +115,8 @@ impl RowPlan {
         options: BindOptions<'_>,
         bind: &Bind<'_>,
     ) -> Result<RowPlan> {
-        let schema = options.input.into_iter().fold(CatalogSchema::new(definitions), CatalogSchema::with_input);
+        let schema =
+            options.input.into_iter().fold(CatalogSchema::new(definitions, identity), CatalogSchema::with_input);
         let settings = Settings::with_zone(&identity.zone)?;
         let declared: Vec<Option<TypeId>> =
             options.declared_types.iter().map(|ty| Some(datums::type_of(ty.as_ref()?).ok()?.id)).collect();

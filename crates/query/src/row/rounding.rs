@@ -162,7 +162,7 @@ mod tests {
 
     fn definitions(ty: SqlType) -> Result<Arc<Definitions>> {
         let (name, missing) = ("n".to_owned(), Value::Null);
-        let column = NewColumn { name, ty, not_null: false, default: None, missing, identity: None, merge: None };
+        let column = NewColumn { missing, ..NewColumn::new(name, ty) };
         let catalog =
             Catalog::initial().apply(&CatalogCommand::CreateTable(Box::new(NewTable::new("t", vec![column]))))?;
         Ok(Arc::new(Definitions::new(Arc::new(catalog))))

@@ -7,7 +7,7 @@ pub use super::expressions::default_expression;
 
 use atoll_model::{
     BOOTSTRAP_ROLE, Catalog, ColumnId, Deferral, ForeignKey, FragmentBounds, FragmentId, Fragmentation, Index,
-    NamedObject, RangeBound, ReferentialAction, RelationId, Replication, SqlType, Table, Value,
+    NamedObject, RangeBound, ReferentialAction, RelationId, RelationName, Replication, SqlType, Table, Value,
 };
 use atoll_sql::syntax::quote_identifier;
 
@@ -236,7 +236,10 @@ pub fn bounds(catalog: &Catalog, table: &Table, bounds: &FragmentBounds, hide_va
 /// Returns true if a table's fragments were declared explicitly.
 pub fn has_declared_fragments(catalog: &Catalog, table: &Table) -> bool {
     matches!(table.fragmentation, Fragmentation::List(_) | Fragmentation::Range(_))
-        || table.fragments.iter().any(|f| matches!(catalog.names.get(&f.name), Some(NamedObject::Fragment(_))))
+        || table
+            .fragments
+            .iter()
+            .any(|f| matches!(catalog.names.get(&table.name.sibling(&f.name)), Some(NamedObject::Fragment(_))))
 }
 
 /// Returns the name of the relation (table, view, sequence, fragment or index) with this OID.
@@ -247,13 +250,7 @@ pub fn relation_name_by_oid(catalog: &Catalog, oid: u32) -> Option<String> {
         let (table, index) = index_by_oid(catalog, oid)?;
         index.map(|index| &index.name).or(table.primary_key.as_ref())
     };
-    let table = catalog.tables.get(&id).map(|table| &table.name);
-    table
-        .or_else(|| catalog.views.get(&id).map(|view| &view.name))
-        .or_else(|| catalog.sequences.get(&id).map(|sequence| &sequence.name))
-        .or_else(fragment)
-        .or_else(index)
-        .cloned()
+    catalog.relation_name(id).map(ToString::to_string).or_else(|| fragment().or_else(index).cloned())
 }
 
 /// Looks up an index by OID. Returns its table, and the index or `None` for the primary key.
@@ -267,7 +264,7 @@ pub fn index_by_oid(catalog: &Catalog, oid: u32) -> Option<(&Table, Option<&Inde
 }
 
 /// Returns the OID of the relation called `name`.
-pub fn relation_oid_by_name(catalog: &Catalog, name: &str) -> Option<u32> {
+pub fn relation_oid_by_name(catalog: &Catalog, name: &RelationName) -> Option<u32> {
     Some(match catalog.names.get(name)? {
         NamedObject::Table(id) | NamedObject::View(id) | NamedObject::Sequence(id) => id.0,
         NamedObject::Fragment(_) => {
@@ -276,7 +273,7 @@ pub fn relation_oid_by_name(catalog: &Catalog, name: &str) -> Option<u32> {
         }
         NamedObject::Index(id) => {
             let table = catalog.tables.get(id)?;
-            index_oid(table, table.indexes.iter().find(|i| i.name == name))
+            index_oid(table, table.indexes.iter().find(|i| i.name == name.as_str()))
         }
         // Endpoints are not relations in PostgreSQL's catalogs.
         NamedObject::Endpoint(_) => return None,

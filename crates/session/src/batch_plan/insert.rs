@@ -42,7 +42,8 @@ pub(super) struct BatchInsert {
 impl BatchInsert {
     pub(super) fn of(definitions: &Definitions, topic: &Table, text: &str) -> Option<BatchInsert> {
         let Statement::Dml(statement) = syntax::parse(text).ok()?.pop()?.statement else { return None };
-        let (schema, settings) = (CatalogSchema::new(definitions), Settings::default());
+        let (schema, settings) =
+            (CatalogSchema::stored(definitions, atoll_model::DatabaseId::DEFAULT), Settings::default());
         let analyzer = Analyzer { definitions, context: Context { schema: &schema, settings: &settings, text }, topic };
         let plan = analyzer.context.statement(&statement, &[]).ok()?;
         let Dml::Insert(mut insert) = statement else { return None };

@@ -69,7 +69,7 @@ async fn copy_from(
         .collect();
     let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
     let sink = Box::new(BulkInsert::new(cx.run_context(), &plan.definitions, cx.identity(), table, positions).await?);
-    Ok(Execution::CopyIn(Box::new(CopyIn { options, table: table.name.clone(), columns, schema, sink })))
+    Ok(Execution::CopyIn(Box::new(CopyIn { options, table: table.name.to_string(), columns, schema, sink })))
 }
 
 fn copy_options(options: &[UtilityOption]) -> Result<CopyOptions> {

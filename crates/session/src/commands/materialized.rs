@@ -9,7 +9,7 @@ use crate::ddl::{self, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::settings::Settings;
 use crate::statement::StatementContext;
-use atoll_model::{CatalogCommand, Error, ErrorKind, MaterializedView, Result, SqlType, Value};
+use atoll_model::{CatalogCommand, Error, ErrorKind, MaterializedView, RelationName, Result, SqlType, Value};
 use atoll_ports::session::{Execution, Notice};
 use atoll_query::row::{self, BindOptions, BulkInsert, RowPlan, RunContext};
 use atoll_query::{clock, datums};
@@ -30,9 +30,10 @@ pub(crate) async fn create_table_as(
     plan: &Arc<RowPlan>,
     parameters: &[Datum],
 ) -> Result<Execution> {
-    privileges::check_like_clauses(create, &cx.authorization(), &cx.identity().current_user)?;
+    cx.with_binder(|binder| privileges::check_like_clauses(create, &cx.authorization(), binder))?;
     let query = create.query.as_ref().ok_or_else(|| Error::internal("CREATE TABLE AS has no query"))?;
-    let (name, is_view) = (ddl::own_name(&create.name)?, create.kind == ObjectKind::MaterializedView);
+    let (name, is_view) =
+        (cx.with_binder(|binder| binder.new_name(&create.name))?, create.kind == ObjectKind::MaterializedView);
     let tag = if is_view { "CREATE MATERIALIZED VIEW" } else { "CREATE TABLE AS" };
     if cx.catalog().names.contains_key(&name) {
         let message = format!("relation \"{name}\" already exists");
@@ -65,7 +66,7 @@ pub(crate) async fn create_table_as(
 /// Executes REFRESH MATERIALIZED VIEW. Readers see the old rows until it commits. DDL is blocked only while the new
 /// rows are written.
 pub(crate) async fn refresh(cx: &StatementContext, name: &QualifiedName, with_data: bool) -> Result<Execution> {
-    let (name, catalog) = (ddl::relation_name(name)?, cx.catalog());
+    let (name, catalog) = (cx.with_binder(|binder| binder.relation_name(name))?, cx.catalog());
     let (Some(table), Some(view)) = (catalog.table(&name), catalog.materialized(&name)) else {
         return Err(match catalog.names.contains_key(&name) {
             true => Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a materialized view")),
@@ -119,7 +120,12 @@ fn output(plan: &RowPlan) -> &[OutputColumn] {
 }
 
 /// Inserts a query's result into a table that this transaction has created or emptied. Returns the number of rows.
-async fn populate(cx: &StatementContext, name: &str, columns: &[OutputColumn], rows: Vec<Vec<Datum>>) -> Result<u64> {
+async fn populate(
+    cx: &StatementContext,
+    name: &RelationName,
+    columns: &[OutputColumn],
+    rows: Vec<Vec<Datum>>,
+) -> Result<u64> {
     let definitions = cx.definitions();
     let table =
         definitions.catalog().table(name).ok_or_else(|| Error::internal("new table is missing from the catalog"))?;

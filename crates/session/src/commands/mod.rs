@@ -22,7 +22,7 @@ use atoll_sql::syntax::tree::{ImportForeignSchema, Statement};
 /// # Errors
 /// The statement's error, or `NotSupported` for a statement that is not implemented.
 pub(crate) async fn run_ddl(cx: &StatementContext, statement: &Statement, text: &str) -> Result<Execution> {
-    privileges::check_before_binding(statement, &cx.authorization(), &cx.identity().current_user)?;
+    cx.with_binder(|binder| privileges::check_before_binding(statement, &cx.authorization(), binder))?;
     let bound = match statement {
         // A refresh never blocks readers, with or without CONCURRENTLY.
         Statement::RefreshMaterializedView { name, with_data, concurrently: _ } => {
@@ -60,7 +60,7 @@ async fn check_consumer(cx: &StatementContext, statement: &Statement) -> Result<
         return Err(Error::new(ErrorKind::ActiveTransaction, message));
     }
     if let Statement::CreateConsumer(create) = statement {
-        services::consumers::check(cx, &ddl::consumer_definition(create)?).await?;
+        services::consumers::check(cx, &cx.with_binder(|binder| ddl::consumer_definition(binder, create))?).await?;
     }
     Ok(())
 }

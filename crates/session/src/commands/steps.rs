@@ -7,7 +7,9 @@ use super::unreplicated;
 use crate::ddl::{self, Binder, BoundDdl, DdlStep};
 use crate::privileges;
 use crate::statement::StatementContext;
-use atoll_model::{BOOTSTRAP_ROLE, Catalog, CatalogCommand, EXACT_TYPES_FORMAT, Error, Result, TableChange};
+use atoll_model::{
+    BOOTSTRAP_ROLE, Catalog, CatalogCommand, EXACT_TYPES_FORMAT, Error, RelationName, Result, TableChange,
+};
 use atoll_ports::cluster::Transaction;
 use atoll_ports::session::Notice;
 use atoll_query::row::{BindOptions, RowPlan};
@@ -103,14 +105,19 @@ fn bind_generated(cx: &StatementContext, statement: &Dml) -> Result<Arc<RowPlan>
 }
 
 /// Locks tables against writes, and then returns true if `query` finds a row.
-async fn finds_row(cx: &StatementContext, locked_tables: &[String], query: &Dml) -> Result<bool> {
+async fn finds_row(cx: &StatementContext, locked_tables: &[RelationName], query: &Dml) -> Result<bool> {
     let catalog = cx.catalog();
     let tables: Vec<_> = locked_tables.iter().filter_map(|name| catalog.table(name).cloned()).collect();
     cx.txn.lock_definitions(&tables).await?;
     Ok(!cx.rows(&bind_generated(cx, query)?, &[]).await?.is_empty())
 }
 
-async fn restart_sequence(cx: &StatementContext, initial_catalog: &Catalog, name: &str, value: i64) -> Result<()> {
+async fn restart_sequence(
+    cx: &StatementContext,
+    initial_catalog: &Catalog,
+    name: &RelationName,
+    value: i64,
+) -> Result<()> {
     let id = cx.catalog().sequence(name).map(|sequence| sequence.id).ok_or_else(|| ddl::undefined_table(name))?;
     cx.shared.cluster.sequences().set_sequence(id, value, false).await?;
     // RESTART gives the sequence a new ID, but must not change its `currval`.
@@ -131,7 +138,7 @@ pub(super) async fn apply_as_owner(txn: &Arc<dyn Transaction>, command: CatalogC
         // A replaced object keeps its owner.
         CatalogCommand::CreateView { name, .. } if txn.catalog().view(name).is_none() => vec![name.clone()],
         CatalogCommand::CreateEndpoint { definition, .. } if txn.catalog().endpoint(&definition.name()).is_none() => {
-            vec![definition.name()]
+            vec![RelationName::public(&definition.name())]
         }
         CatalogCommand::CreateConsumer { definition, .. } if txn.catalog().consumer(&definition.name).is_none() => {
             vec![definition.queue_table_name(), definition.dead_letter_table_name()]

@@ -14,7 +14,7 @@ pub(super) fn notify(cx: &StatementContext, command: &CatalogCommand) {
         _ => return,
     };
     let catalog = cx.catalog();
-    let Some(table) = catalog.table(name).filter(|_| name != BLOBS_TABLE) else { return };
+    let Some(table) = catalog.table(name).filter(|_| name.as_str() != BLOBS_TABLE) else { return };
     let mut created = table
         .fragments
         .iter()

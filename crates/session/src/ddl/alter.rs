@@ -6,10 +6,9 @@
 use super::names::wrong_kind;
 use super::steps::CatalogPreview;
 use super::{
-    Binder, BoundDdl, alter_column, alter_constraint, constraint, leaderless, options, own_name, plain_name,
-    relation_name, undefined_table,
+    Binder, BoundDdl, alter_column, alter_constraint, constraint, leaderless, options, plain_name, undefined_table,
 };
-use atoll_model::{Catalog, CatalogCommand, Error, NamedObject, Result, Table, TableChange};
+use atoll_model::{Catalog, CatalogCommand, Error, NamedObject, RelationName, Result, Table, TableChange};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{AlterObject, AlterTable, ObjectAction, ObjectKind, Phrase, TableAction};
 use std::sync::Arc;
@@ -20,10 +19,10 @@ pub(super) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
     let AlterTable { kind, table, if_exists, actions } = alter;
     match kind {
         ObjectKind::Table => {}
-        ObjectKind::MaterializedView => return alter_materialized(binder.catalog, alter),
+        ObjectKind::MaterializedView => return alter_materialized(binder, alter),
         other => return Err(unsupported_kind(*other)),
     }
-    let name = relation_name(&table.name)?;
+    let name = binder.relation_name(&table.name)?;
     if *if_exists && !binder.catalog.names.contains_key(&name) {
         return Ok(BoundDdl::skipped_missing(TAG, &name));
     }
@@ -38,18 +37,19 @@ pub(super) fn alter_table(binder: &Binder<'_>, alter: &AlterTable) -> Result<Bou
 }
 
 /// Binds RENAME and the other forms of ALTER that many kinds of objects share.
-pub(super) fn alter_object(catalog: &Catalog, alter: &AlterObject) -> Result<BoundDdl> {
+pub(super) fn alter_object(binder: &Binder<'_>, alter: &AlterObject) -> Result<BoundDdl> {
+    let catalog = binder.catalog;
     let AlterObject { object, if_exists, only: _, action } = alter;
     if object.kind != ObjectKind::Table {
         return Err(unsupported_kind(object.kind));
     }
-    let name = relation_name(plain_name(&object.name)?)?;
+    let name = binder.relation_name(plain_name(&object.name)?)?;
     if *if_exists && !catalog.names.contains_key(&name) {
         return Ok(BoundDdl::skipped_missing(TAG, &name));
     }
     find_table(catalog, &name, false)?;
     let change = match action {
-        ObjectAction::Rename(to) => TableChange::Rename(relation_name(&build::name(to))?),
+        ObjectAction::Rename(to) => TableChange::Rename(binder.relation_name(&build::name(to))?.to_string()),
         ObjectAction::RenameColumn { from, to, .. } => {
             TableChange::RenameColumn { from: from.to_string(), to: to.to_string() }
         }
@@ -62,7 +62,7 @@ pub(super) fn alter_object(catalog: &Catalog, alter: &AlterObject) -> Result<Bou
     Ok(BoundDdl::single(TAG, CatalogCommand::AlterTable { table: name, change }))
 }
 
-fn find_table<'c>(catalog: &'c Catalog, name: &str, may_be_materialized: bool) -> Result<&'c Arc<Table>> {
+fn find_table<'c>(catalog: &'c Catalog, name: &RelationName, may_be_materialized: bool) -> Result<&'c Arc<Table>> {
     match (catalog.names.get(name), catalog.table(name)) {
         (None, _) => Err(undefined_table(name)),
         (Some(NamedObject::Fragment(_)), _) => {
@@ -100,7 +100,7 @@ fn bind_action(
             alter_column::alter_column(binder, table, &name.name, action, bound)?;
         }
         TableAction::AddConstraint(constraint) => {
-            if let Some(constraint) = constraint::resolve(constraint, None)? {
+            if let Some(constraint) = constraint::resolve(binder, &table.name, constraint, None)? {
                 alter_constraint::add_constraint(binder, table, constraint, preview, bound)?;
             }
         }
@@ -141,9 +141,10 @@ fn set_option(catalog: &Catalog, name: &str, value: &str) -> Result<TableChange>
     }
 }
 
-fn alter_materialized(catalog: &Catalog, alter: &AlterTable) -> Result<BoundDdl> {
+fn alter_materialized(binder: &Binder<'_>, alter: &AlterTable) -> Result<BoundDdl> {
+    let catalog = binder.catalog;
     let mut bound = BoundDdl::empty("ALTER MATERIALIZED VIEW");
-    let name = own_name(&alter.table.name)?;
+    let name = binder.relation_name(&alter.table.name)?;
     if alter.if_exists && !catalog.names.contains_key(&name) {
         return Ok(BoundDdl::skipped_missing(bound.tag, &name));
     }

@@ -21,7 +21,7 @@ pub(super) fn add_column(
         let message = format!("column \"{name}\" of relation \"{}\" already exists", table.name);
         return Err(Error::new(ErrorKind::DuplicateColumn, message));
     }
-    let require_empty = |error: Error| validation::no_rows(&table.name, None, error.table(&table.name));
+    let require_empty = |error: Error| validation::no_rows(binder.catalog, &table.name, None, error.table(&table.name));
     for constraint in &definition.constraints {
         let ConstraintKind::Default(default) = &constraint.kind else { continue };
         if expression::is_volatile(binder, default, &column.ty)? {
@@ -40,7 +40,7 @@ pub(super) fn add_column(
     }
     bound.alter(table, TableChange::AddColumn(column));
     for constraint in &definition.constraints {
-        match constraint::resolve(constraint, Some(name))? {
+        match constraint::resolve(binder, &table.name, constraint, Some(name))? {
             Some(TableConstraint::PrimaryKey { .. }) => {
                 return Err(Error::unsupported("ADD COLUMN … PRIMARY KEY is not supported")
                     .hint("Add the column first, then add the primary key."));
@@ -64,7 +64,7 @@ pub(super) fn alter_column(
     let unsupported = |action: &str| Err(Error::unsupported(format!("ALTER COLUMN … {action} is not supported")));
     let change = match action {
         ColumnAction::SetNotNull => {
-            bound.steps.push(validation::not_null(&table.name, name));
+            bound.steps.push(validation::not_null(binder.catalog, &table.name, name));
             TableChange::SetNotNull { column, not_null: true }
         }
         ColumnAction::DropNotNull => TableChange::SetNotNull { column, not_null: false },
@@ -77,7 +77,7 @@ pub(super) fn alter_column(
         }
         ColumnAction::DropDefault => TableChange::SetDefault { column, default: None },
         ColumnAction::AddIdentity(Identity { always, options }) => {
-            let sequence = sequence::define_owned(binder.catalog, &table.name, name, &stored.ty, options)?;
+            let sequence = sequence::define_owned(binder, &table.name, name, &stored.ty, options)?;
             TableChange::AddIdentity { column, always: *always, sequence }
         }
         ColumnAction::SetType { .. } => {

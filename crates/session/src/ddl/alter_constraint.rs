@@ -26,7 +26,7 @@ pub(super) fn add_constraint(
     preview: &mut CatalogPreview,
     bound: &mut BoundDdl,
 ) -> Result<()> {
-    let refers_to_blobs = matches!(&constraint, TableConstraint::ForeignKey(key) if key.parent == BLOBS_TABLE);
+    let refers_to_blobs = matches!(&constraint, TableConstraint::ForeignKey(key) if key.parent.as_str() == BLOBS_TABLE);
     if refers_to_blobs && binder.catalog.table(BLOBS_TABLE).is_none() {
         bound.apply(CatalogCommand::CreateBlobs);
     }
@@ -59,7 +59,7 @@ fn add_check(
         let message = format!("constraint \"{name}\" for relation \"{}\" already exists", table.name);
         return Err(Error::new(ErrorKind::DuplicateObject, message));
     }
-    bound.steps.push(validation::check(&table.name, &name, &check.expression)?);
+    bound.steps.push(validation::check(binder.catalog, &table.name, &name, &check.expression)?);
     bound.alter(table, TableChange::AddCheck { name, expression: check.expression });
     Ok(())
 }
@@ -77,7 +77,7 @@ fn add_foreign_key(catalog: &Catalog, table: &Table, mut key: NewForeignKey, bou
         let message = "number of referencing and referenced columns for foreign key disagree";
         return Err(Error::new(ErrorKind::InvalidForeignKey, message));
     }
-    bound.steps.push(validation::foreign_key(&table.name, &key));
+    bound.steps.push(validation::foreign_key(catalog, &table.name, &key));
     let command = CatalogCommand::AlterTable { table: table.name.clone(), change: TableChange::AddForeignKey(key) };
     // The catalog reports unsuitable columns more clearly than the validation query would.
     catalog.apply(&command)?;

@@ -3,11 +3,10 @@
 //! Invariant: the literals of a view, default or CHECK constraint are later read in UTC with the default date order.
 //! Such a definition is accepted only if its literals mean the same in the session that creates it.
 
-use atoll_model::{Catalog, Error, ErrorKind, Result, SqlType, Value, Zone};
+use atoll_model::{Catalog, Error, ErrorKind, RelationName, Result, SqlType, Value, Zone};
 use atoll_query::access::{Identity, SessionAccess};
-use atoll_query::names::PUBLIC;
 use atoll_query::row;
-use atoll_query::schema::{CatalogSchema, DEFINITION_SETTINGS, Definitions};
+use atoll_query::schema::{CatalogSchema, DEFINITION_SETTINGS, Definitions, Source};
 use atoll_sql::algebra::{self, Plan, TableAccess};
 use atoll_sql::bind::Context;
 use atoll_sql::syntax::tree::{Dml, Expr};
@@ -47,7 +46,7 @@ impl<'a> Binder<'a> {
     }
 
     fn plan_with(&self, settings: &Settings, bind: impl FnOnce(Context<'_>) -> Result<Plan>) -> Result<Plan> {
-        bind(Context { schema: &CatalogSchema::new(self.definitions), settings, text: self.text })
+        bind(Context { schema: &CatalogSchema::new(self.definitions, self.identity), settings, text: self.text })
     }
 
     /// Runs `bind` for a definition that will be stored. Rejects literals that depend on the session's settings.
@@ -87,19 +86,18 @@ impl<'a> Binder<'a> {
     }
 
     /// Returns the catalog names of the relations that a statement uses directly, as opposed to through a view.
-    pub(crate) fn dependencies(&self, accesses: &[TableAccess]) -> Vec<String> {
+    pub(crate) fn dependencies(&self, accesses: &[TableAccess]) -> Vec<RelationName> {
         let mut names = vec![];
         for table in accesses.iter().filter(|access| access.view.is_none()).map(|access| &access.table) {
-            let name = if table.schema == PUBLIC {
-                table.name.to_string()
-            } else {
-                format!("{}.{}", table.schema, table.name)
-            };
-            if self.catalog.names.contains_key(&name) && !names.contains(&name) {
-                names.push(name);
-            }
+            let name = self.definitions.name_of(table).or_else(|| self.input_name(table));
+            names.extend(name.filter(|name| !names.contains(name)));
         }
         names
+    }
+
+    /// Returns the topic that a consumer's input table stands for.
+    fn input_name(&self, table: &algebra::Table) -> Option<RelationName> {
+        matches!(self.definitions.source(table), Ok(Source::Input)).then(|| RelationName::public(&table.name))
     }
 }
 

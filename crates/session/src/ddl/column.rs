@@ -4,7 +4,7 @@
 
 use super::names::duplicate_column;
 use super::{Binder, expression, leaderless, sequence, types};
-use atoll_model::{Column, Error, ErrorKind, NewColumn, ROW_ID_COLUMN, Result, SqlType, Table, Value};
+use atoll_model::{Column, Error, ErrorKind, NewColumn, ROW_ID_COLUMN, RelationName, Result, SqlType, Table};
 use atoll_sql::algebra::OutputColumn;
 use atoll_sql::syntax::tree::{ColumnDefinition, ConstraintKind, Identity, Name};
 use std::collections::HashSet;
@@ -37,7 +37,7 @@ pub(super) fn repeated_name(columns: &[OutputColumn]) -> Option<&Name> {
 /// Returns a nullable column without a default.
 pub(super) fn plain(name: &str, ty: SqlType) -> NewColumn {
     let name = name.to_owned();
-    NewColumn { name, ty, not_null: false, default: None, missing: Value::Null, identity: None, merge: None }
+    NewColumn::new(name, ty)
 }
 
 /// Adds a column to those of a new table.
@@ -66,7 +66,7 @@ pub(super) fn find<'t>(table: &'t Table, name: &str) -> Result<&'t Column> {
 }
 
 /// Binds the definition of a column of `table`.
-pub(super) fn define(binder: &Binder<'_>, table: &str, definition: &ColumnDefinition) -> Result<NewColumn> {
+pub(super) fn define(binder: &Binder<'_>, table: &RelationName, definition: &ColumnDefinition) -> Result<NewColumn> {
     let mut column = without_constraints(binder, table, definition)?;
     let name = definition.name.name.as_str();
     let conflict =
@@ -81,7 +81,7 @@ pub(super) fn define(binder: &Binder<'_>, table: &str, definition: &ColumnDefini
             ConstraintKind::Default(expr) => column.default = expression::bind_default(binder, name, &column.ty, expr)?,
             ConstraintKind::Identity(_) if has_default => return Err(conflict("both default and identity specified")),
             ConstraintKind::Identity(Identity { always, options }) => {
-                let sequence = sequence::define_owned(binder.catalog, table, name, &column.ty, options)?;
+                let sequence = sequence::define_owned(binder, table, name, &column.ty, options)?;
                 column.identity = Some((*always, sequence));
             }
             ConstraintKind::Generated(_) => {
@@ -104,7 +104,7 @@ pub(super) fn define(binder: &Binder<'_>, table: &str, definition: &ColumnDefini
     Ok(column)
 }
 
-fn without_constraints(binder: &Binder<'_>, table: &str, definition: &ColumnDefinition) -> Result<NewColumn> {
+fn without_constraints(binder: &Binder<'_>, table: &RelationName, definition: &ColumnDefinition) -> Result<NewColumn> {
     let ColumnDefinition { name, ty, compression, foreign_options, collation, constraints: _ } = definition;
     let name = name.name.as_str();
     if name == ROW_ID_COLUMN {
@@ -120,7 +120,7 @@ fn without_constraints(binder: &Binder<'_>, table: &str, definition: &ColumnDefi
     types::check_collation(collation.as_ref())?;
     let declared = ty.as_ref().ok_or_else(|| Error::internal("column definition has no type"))?;
     if let Some(ty) = types::serial_base_type(declared) {
-        let sequence = sequence::define_owned(binder.catalog, table, name, &ty, &[])?;
+        let sequence = sequence::define_owned(binder, table, name, &ty, &[])?;
         return Ok(NewColumn { identity: Some((false, sequence)), ..plain(name, ty) });
     }
     Ok(match types::bare_name(declared).and_then(leaderless::crdt_column_type) {

@@ -3,18 +3,19 @@
 //! Invariant: a comment is stored or rejected, except on an extension. Dumps contain those for built-in extensions.
 
 use super::names::{split_column, wrong_kind};
-use super::{BoundDdl, plain_name, relation_name, undefined_table};
-use atoll_model::{Catalog, CatalogCommand, Error, NamedObject, Result};
+use super::{Binder, BoundDdl, plain_name, undefined_table};
+use atoll_model::{CatalogCommand, Error, NamedObject, Result};
 use atoll_sql::syntax::tree::{Object, ObjectKind, Phrase};
 
-pub(super) fn comment(catalog: &Catalog, object: &Object, text: Option<&str>) -> Result<BoundDdl> {
+pub(super) fn comment(binder: &Binder<'_>, object: &Object, text: Option<&str>) -> Result<BoundDdl> {
+    let catalog = binder.catalog;
     let (relation, column) = match object.kind {
         ObjectKind::Table | ObjectKind::View | ObjectKind::Sequence => {
-            (relation_name(plain_name(&object.name)?)?, None)
+            (binder.relation_name(plain_name(&object.name)?)?, None)
         }
         ObjectKind::Column => {
             let (table, column) = split_column(plain_name(&object.name)?)?;
-            (relation_name(&table)?, Some(column))
+            (binder.relation_name(&table)?, Some(column))
         }
         ObjectKind::Extension => return Ok(BoundDdl::empty("COMMENT")),
         other => {

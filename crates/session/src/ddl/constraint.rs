@@ -4,9 +4,9 @@
 //! or a deferred unique constraint, are rejected.
 
 use super::names::strings;
-use super::{Binder, expression, index, relation_name, table_name};
+use super::{Binder, expression, index, public_name};
 use atoll_model::{
-    BLOBS_TABLE, Deferral, Error, ErrorKind, NewForeignKey, NewIndex, NewTable, ReferentialAction, Result,
+    BLOBS_TABLE, Deferral, Error, ErrorKind, NewForeignKey, NewIndex, NewTable, ReferentialAction, RelationName, Result,
 };
 use atoll_sql::syntax::tree::{self, ConstraintAttributes, ConstraintKind, Expr, IndexParameters, Name, UniqueKey};
 
@@ -21,6 +21,8 @@ pub(super) enum TableConstraint<'a> {
 /// Validates the clauses of a constraint, which is part of the definition of `column` if that is given. Returns `None`
 /// for a property of the column, such as NOT NULL.
 pub(super) fn resolve<'a>(
+    binder: &Binder<'_>,
+    table: &RelationName,
     constraint: &'a tree::Constraint,
     column: Option<&str>,
 ) -> Result<Option<TableConstraint<'a>>> {
@@ -47,9 +49,13 @@ pub(super) fn resolve<'a>(
             TableConstraint::Unique(NewIndex { name, columns, unique: true, constraint: true })
         }
         ConstraintKind::Check(expr) => TableConstraint::Check { name, expr },
-        ConstraintKind::ForeignKey(key) => {
-            TableConstraint::ForeignKey(foreign_key(key, name, columns(&key.columns), deferral)?)
-        }
+        ConstraintKind::ForeignKey(key) => TableConstraint::ForeignKey(foreign_key(
+            key,
+            referenced_table(binder, table, &key.table)?,
+            name,
+            columns(&key.columns),
+            deferral,
+        )?),
         ConstraintKind::Exclude(_) => return Err(Error::unsupported("exclusion constraints are not supported")),
         ConstraintKind::Null
         | ConstraintKind::NotNull
@@ -77,29 +83,45 @@ fn key_columns(key: &UniqueKey, deferral: Deferral) -> Result<&[Name]> {
 
 fn foreign_key(
     key: &tree::ForeignKey,
+    parent: RelationName,
     name: Option<String>,
     columns: Vec<String>,
     deferral: Deferral,
 ) -> Result<NewForeignKey> {
-    let tree::ForeignKey { columns: _, table, referenced_columns, match_full, on_update, on_delete, on_delete_columns } =
-        key;
+    let tree::ForeignKey {
+        columns: _,
+        table: _,
+        referenced_columns,
+        match_full,
+        on_update,
+        on_delete,
+        on_delete_columns,
+    } = key;
     if *match_full {
         return Err(Error::unsupported("MATCH FULL and MATCH PARTIAL are not supported"));
     }
     if !on_delete_columns.is_empty() {
         return Err(Error::unsupported("a column list in ON DELETE is not supported"));
     }
-    // The blobs table is the only system table that can be referenced.
-    let is_blobs = *table == table_name(BLOBS_TABLE) || table.name == BLOBS_TABLE;
     Ok(NewForeignKey {
         name,
         columns,
-        parent: if is_blobs { BLOBS_TABLE.to_owned() } else { relation_name(table)? },
+        parent,
         parent_columns: strings(referenced_columns),
         on_delete: referential_action(*on_delete, deferral)?,
         on_update: referential_action(*on_update, deferral)?,
         deferral,
     })
+}
+
+/// Resolves the parent of a foreign key of `child`, which may not be in the catalog yet.
+fn referenced_table(binder: &Binder<'_>, child: &RelationName, name: &tree::QualifiedName) -> Result<RelationName> {
+    if *name == public_name(BLOBS_TABLE) || name.name == BLOBS_TABLE {
+        return Ok(BLOBS_TABLE.into());
+    }
+    let mut candidates = binder.schemas_for(name)?.into_iter().map(|schema| RelationName::new(schema, &name.name));
+    let found = candidates.find(|candidate| candidate == child || binder.catalog.names.contains_key(candidate));
+    found.map_or_else(|| binder.relation_name(name), Ok)
 }
 
 fn referential_action(action: tree::ReferentialAction, deferral: Deferral) -> Result<ReferentialAction> {

@@ -3,8 +3,8 @@
 //! Invariant: a consumer's progress is stored only in its queue table and its dead-letter table. The queue lists the
 //! pending events, or the offset in each partition if the topic is stored at a broker.
 
-use super::{Binder, BoundDdl, DdlStep, own_name, plain_name, table_name};
-use atoll_model::{Catalog, CatalogCommand, ConsumerDefinition, EVENT_ID, Error, ErrorKind, Result};
+use super::{Binder, BoundDdl, DdlStep, own_name, plain_name, public_name};
+use atoll_model::{Catalog, CatalogCommand, ConsumerDefinition, EVENT_ID, Error, ErrorKind, RelationName, Result};
 use atoll_sql::syntax::build::{self, assignment, binary, call, column, integer};
 use atoll_sql::syntax::tree::{
     CommonTable, ConflictAction, ConflictTarget, ConsumerAction, CreateConsumer, Delete, DropObjects, ExprKind,
@@ -30,7 +30,7 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
 ///
 /// # Errors
 /// 42601 if the body is empty or malformed, and 42P02 if it has parameters.
-pub(crate) fn consumer_definition(create: &CreateConsumer) -> Result<ConsumerDefinition> {
+pub(crate) fn consumer_definition(binder: &Binder<'_>, create: &CreateConsumer) -> Result<ConsumerDefinition> {
     let statements = split_body(&create.body).map_err(Error::without_position)?;
     if statements.is_empty() {
         return Err(Error::new(ErrorKind::Syntax, "consumer must have at least one statement"));
@@ -41,7 +41,7 @@ pub(crate) fn consumer_definition(create: &CreateConsumer) -> Result<ConsumerDef
     }
     Ok(ConsumerDefinition {
         name: create.name.to_string(),
-        topic: own_name(&create.topic)?,
+        topic: own_name(binder, &create.topic)?,
         body: create.body.clone(),
         statements: statements.into_iter().map(|statement| statement.sql).collect(),
     })
@@ -49,19 +49,19 @@ pub(crate) fn consumer_definition(create: &CreateConsumer) -> Result<ConsumerDef
 
 /// Binds CREATE CONSUMER. The caller has validated the consumer's statements.
 fn create_consumer(create: &CreateConsumer, binder: &Binder<'_>) -> Result<BoundDdl> {
-    let (catalog, definition) = (binder.catalog, Box::new(consumer_definition(create)?));
+    let (catalog, definition) = (binder.catalog, Box::new(consumer_definition(binder, create)?));
     // The catalog reports a relation that is not a topic.
     let depends_on = if catalog.is_topic(&definition.topic) { dependencies(&definition, binder)? } else { vec![] };
     let is_new = catalog.consumer(&definition.name).is_none();
     let is_at_broker = catalog.table(&definition.topic).is_some_and(|topic| catalog.broker_topic(topic.id).is_some());
-    let backlog = (is_new && !is_at_broker).then(|| enqueue(&definition, table_name(&definition.topic)));
+    let backlog = (is_new && !is_at_broker).then(|| enqueue(&definition, public_name(&definition.topic)));
     let command = CatalogCommand::CreateConsumer { definition, depends_on, replace: create.or_replace };
     let mut bound = BoundDdl::single("CREATE CONSUMER", command);
     bound.steps.extend(backlog.map(|insert| DdlStep::Run(insert.into())));
     Ok(bound)
 }
 
-fn dependencies(consumer: &ConsumerDefinition, binder: &Binder<'_>) -> Result<Vec<String>> {
+fn dependencies(consumer: &ConsumerDefinition, binder: &Binder<'_>) -> Result<Vec<RelationName>> {
     let mut accesses = vec![];
     for statement in &consumer.statements {
         for parsed in parse(statement)? {
@@ -87,7 +87,9 @@ fn alter_consumer(name: &str, action: &ConsumerAction, catalog: &Catalog) -> Res
 fn replay_from_table(consumer: &ConsumerDefinition, action: &ConsumerAction) -> Result<Vec<DdlStep>> {
     let inserts = match action {
         ConsumerAction::Retry => vec![requeue_dead_letters(consumer)],
-        ConsumerAction::Restart => vec![requeue_dead_letters(consumer), enqueue(consumer, table_name(&consumer.topic))],
+        ConsumerAction::Restart => {
+            vec![requeue_dead_letters(consumer), enqueue(consumer, public_name(&consumer.topic))]
+        }
         ConsumerAction::Seek(_) => {
             let message = format!("topic \"{}\" has no offsets because it is not stored at a broker", consumer.topic);
             return Err(Error::new(ErrorKind::WrongObjectType, message));
@@ -99,12 +101,12 @@ fn replay_from_table(consumer: &ConsumerDefinition, action: &ConsumerAction) -> 
 /// Builds `INSERT INTO queue SELECT event_id FROM source`.
 fn enqueue(consumer: &ConsumerDefinition, source: QualifiedName) -> Insert {
     let events = build::select([column(EVENT_ID)], build::table(source), None);
-    build::insert(table_name(&consumer.queue_table_name()), [], events)
+    build::insert(public_name(&consumer.queue_table_name()), [], events)
 }
 
 /// Moves the dead letters to the queue in one statement, so that events dead-lettered concurrently are not lost.
 fn requeue_dead_letters(consumer: &ConsumerDefinition) -> Insert {
-    let delete = build::delete(table_name(&consumer.dead_letter_table_name()), None);
+    let delete = build::delete(public_name(&consumer.dead_letter_table_name()), None);
     let deleted = CommonTable {
         name: build::identifier("deleted"),
         columns: vec![],
@@ -122,8 +124,8 @@ fn upsert(insert: Insert, target: Option<ConflictTarget>, action: ConflictAction
 }
 
 fn replay_from_broker(consumer: &ConsumerDefinition, action: &ConsumerAction) -> Vec<DdlStep> {
-    let queue = table_name(&consumer.queue_table_name());
-    let dead_letters = table_name(&consumer.dead_letter_table_name());
+    let queue = public_name(&consumer.queue_table_name());
+    let dead_letters = public_name(&consumer.dead_letter_table_name());
     match action {
         ConsumerAction::Retry => {
             // A record with an empty value can never be decoded, so it is not retried and retains its rejection reason.
@@ -202,7 +204,12 @@ mod tests {
         let mut consumers = vec![];
         for item in parse(text)? {
             if let Statement::CreateConsumer(consumer) = item.statement {
-                consumers.push((consumer_definition(&consumer)?, consumer.or_replace));
+                consumers.push((
+                    crate::ddl::tests::with_binder(&Catalog::initial(), "", |binder| {
+                        consumer_definition(binder, &consumer)
+                    })?,
+                    consumer.or_replace,
+                ));
             }
         }
         assert_eq!(consumers.len(), 2);
@@ -219,7 +226,15 @@ mod tests {
         ] {
             let parsed = parse(wrong)?.pop().map(|item| item.statement);
             let Some(Statement::CreateConsumer(consumer)) = parsed else { panic!("{wrong}: {parsed:?}") };
-            assert_eq!(consumer_definition(&consumer).map_err(|e| e.kind()).err(), Some(kind), "{wrong}");
+            assert_eq!(
+                crate::ddl::tests::with_binder(&Catalog::initial(), "", |binder| consumer_definition(
+                    binder, &consumer
+                ))
+                .map_err(|e| e.kind())
+                .err(),
+                Some(kind),
+                "{wrong}"
+            );
         }
         for wrong in ["CREATE CONSUMER c AS DELETE FROM a", "ALTER CONSUMER c PAUSE", "ALTER TOPIC t"] {
             assert_eq!(parse(wrong).map(|_| ()).map_err(|e| e.kind()), Err(ErrorKind::Syntax), "{wrong}");

@@ -11,7 +11,7 @@ use super::{
 };
 use atoll_model::{
     BLOBS_TABLE, CatalogCommand, EVENT_AT, EVENT_ID, Error, ErrorKind, NewColumn, NewFragmentation, NewIndex, NewTable,
-    Result, SiteEngine, SqlType,
+    RelationName, Result, SiteEngine, SqlType,
 };
 use atoll_sql::syntax::tree::{CreateTable, LikeOption, ObjectKind, Persistence, Phrase, TableElement};
 
@@ -34,7 +34,11 @@ pub(crate) fn create_table(
 }
 
 fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColumn>>) -> Result<BoundDdl> {
-    let name = own_name(&create.name)?;
+    let name = if create.kind == ObjectKind::Topic {
+        own_name(binder, &create.name)?
+    } else {
+        binder.new_name(&create.name)?
+    };
     let tag = match create.kind {
         ObjectKind::Topic => "CREATE TOPIC",
         ObjectKind::MaterializedView => "CREATE MATERIALIZED VIEW",
@@ -46,7 +50,7 @@ fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColu
     let options = options::parse_table_options(&options::pairs(&create.options), create.tablespace.as_deref())?;
     let adopted = options::adopted_table(&create.site_options)?;
     if let Some(partition) = &create.partition_of {
-        return fragment::create_fragment(binder, name, partition, options, adopted);
+        return fragment::create_fragment(binder, &name, partition, options, adopted);
     }
     let broker = topic::broker_topic_definition(binder, create, &options)?;
     check_intervals(create.kind, &options)?;
@@ -64,10 +68,10 @@ fn define(binder: &Binder<'_>, create: &CreateTable, columns: Option<Vec<NewColu
     }
     placement::apply_placement(&mut table, create.partition_by.as_ref(), options, binder.catalog)?;
     if let Some(adopted) = adopted {
-        return adopt(table, adopted, create.query.is_some());
+        return adopt(binder, table, adopted, create.query.is_some());
     }
     let mut bound = BoundDdl::empty(tag);
-    if table.foreign_keys.iter().any(|key| key.parent == BLOBS_TABLE) {
+    if table.foreign_keys.iter().any(|key| key.parent.as_str() == BLOBS_TABLE) {
         bound.apply(CatalogCommand::CreateBlobs);
     }
     let table = Box::new(table);
@@ -137,7 +141,7 @@ fn add_columns(binder: &Binder<'_>, table: &mut NewTable, create: &CreateTable) 
                 column::append(&mut table.columns, column::define(binder, &table.name, definition)?)?;
             }
             TableElement::Like { table: source, options } => {
-                copy_definition(binder, table, &own_name(source)?, options)?;
+                copy_definition(binder, table, &binder.relation_name(source)?, options)?;
             }
             TableElement::Constraint(_) => {}
         }
@@ -163,7 +167,7 @@ fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableE
             TableElement::Like { .. } => continue,
         };
         for constraint in constraints {
-            if let Some(constraint) = constraint::resolve(constraint, column)? {
+            if let Some(constraint) = constraint::resolve(binder, &table.name, constraint, column)? {
                 constraint::add(binder, table, constraint)?;
             }
         }
@@ -175,7 +179,7 @@ fn add_constraints(binder: &Binder<'_>, table: &mut NewTable, elements: &[TableE
 fn copy_definition(
     binder: &Binder<'_>,
     table: &mut NewTable,
-    source: &str,
+    source: &RelationName,
     options: &[(LikeOption, bool)],
 ) -> Result<()> {
     for option in [LikeOption::Generated, LikeOption::Identity] {
@@ -217,7 +221,7 @@ fn copy_definition(
 }
 
 /// Binds the adoption of a table that already exists at its site, as a single fragment.
-fn adopt(mut table: NewTable, adopted: String, has_query: bool) -> Result<BoundDdl> {
+fn adopt(binder: &Binder<'_>, mut table: NewTable, adopted: String, has_query: bool) -> Result<BoundDdl> {
     let reject = |message: &'static str| Err(Error::new(ErrorKind::InvalidTableDefinition, message));
     if has_query {
         return reject("cannot create an adopted table from a query");
@@ -230,7 +234,8 @@ fn adopt(mut table: NewTable, adopted: String, has_query: bool) -> Result<BoundD
     }
     table.adopted = Some(adopted);
     // The external database has not enforced these constraints on the existing rows.
-    let checks = table.checks.iter().map(|(name, expression)| validation::check(&table.name, name, expression));
+    let checks =
+        table.checks.iter().map(|(name, expression)| validation::check(binder.catalog, &table.name, name, expression));
     let checks = checks.collect::<Result<Vec<_>>>()?;
     let mut bound = BoundDdl::single("CREATE TABLE", CatalogCommand::CreateTable(Box::new(table)));
     bound.steps.extend(checks);

@@ -2,7 +2,6 @@
 //!
 //! Invariant: such a statement succeeds only if it has nothing to do.
 
-use super::names::is_schema;
 use super::{BoundDdl, plain_name};
 use atoll_model::{Error, ErrorKind, Result};
 use atoll_query::names::DATABASE;
@@ -10,6 +9,10 @@ use atoll_sql::syntax::tree::{CreateExtension, CreateSchema, ObjectKind, ObjectN
 
 /// The extensions that count as installed. Those of their functions that Atoll supports are built in.
 const EXTENSIONS: [&str; 4] = ["plpgsql", "pgcrypto", "uuid-ossp", "pg_stat_statements"];
+
+fn is_schema(name: &str) -> bool {
+    name == "public" || atoll_query::names::is_system_schema(name)
+}
 
 pub(super) fn create_schema(create: &CreateSchema) -> Result<BoundDdl> {
     let unsupported = |form: &str| {

@@ -4,12 +4,15 @@
 //! rejected with 42809.
 
 use super::names::wrong_kind;
-use super::{BoundDdl, database, plain_name, relation_name, undefined_table};
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, NamedObject, Result, Table, TableChange};
+use super::{Binder, BoundDdl, database, plain_name, undefined_table};
+use atoll_model::{
+    Catalog, CatalogCommand, Error, ErrorKind, Fragmentation, NamedObject, RelationName, Result, Table, TableChange,
+};
 use atoll_sql::syntax::tree::{DropObjects, ObjectKind, Phrase, TableReference};
 use std::collections::BTreeSet;
 
-pub(super) fn drop_objects(catalog: &Catalog, objects: &DropObjects) -> Result<BoundDdl> {
+pub(super) fn drop_objects(binder: &Binder<'_>, objects: &DropObjects) -> Result<BoundDdl> {
+    let catalog = binder.catalog;
     // FORCE applies only to a database that exists.
     let DropObjects { kind, ref names, if_exists, cascade, concurrently, force: _ } = *objects;
     let mut bound = BoundDdl::empty(match kind {
@@ -26,7 +29,7 @@ pub(super) fn drop_objects(catalog: &Catalog, objects: &DropObjects) -> Result<B
     });
     let (mut seen, mut commands) = (BTreeSet::new(), vec![]);
     for name in names {
-        let name = relation_name(plain_name(name)?)?;
+        let name = binder.relation_name(plain_name(name)?)?;
         if !seen.insert(name.clone()) {
             continue;
         }
@@ -49,7 +52,7 @@ fn drop_command(
     catalog: &Catalog,
     kind: ObjectKind,
     object: &NamedObject,
-    name: String,
+    name: RelationName,
     cascade: bool,
 ) -> Result<CatalogCommand> {
     let is_materialized = catalog.materialized(&name).is_some();
@@ -106,14 +109,15 @@ fn depth(catalog: &Catalog, table: &Table) -> usize {
 
 /// Binds TRUNCATE. It empties all fragments of each table, with or without ONLY.
 pub(super) fn truncate(
-    catalog: &Catalog,
+    binder: &Binder<'_>,
     targets: &[TableReference],
     restart_identity: bool,
     cascade: bool,
 ) -> Result<BoundDdl> {
-    let mut tables: Vec<String> = vec![];
+    let catalog = binder.catalog;
+    let mut tables: Vec<RelationName> = vec![];
     for target in targets {
-        let name = relation_name(&target.name)?;
+        let name = binder.relation_name(&target.name)?;
         match catalog.names.get(&name).ok_or_else(|| undefined_table(&name))? {
             NamedObject::Table(_) if catalog.materialized(&name).is_none() => {}
             NamedObject::Fragment(_) => {

@@ -5,22 +5,25 @@
 
 use super::options::{TableOptions, invalid};
 use super::placement::{are_groups, check_sites_exist};
-use super::{Binder, BoundDdl, own_name, undefined_table, validation};
+use super::{Binder, BoundDdl, undefined_table, validation};
 use atoll_model::{
     Allocation, Catalog, CatalogCommand, Column, Error, ErrorKind, FragmentBounds, Fragmentation, NewFragment,
-    RangeBound, Replication, Result, Table, Value,
+    RangeBound, RelationName, Replication, Result, Table, Value,
 };
 use atoll_sql::syntax::tree::{self, Expr, Partition, PartitionBound};
 
 pub(super) fn create_fragment(
     binder: &Binder<'_>,
-    name: String,
+    name: &RelationName,
     partition: &Partition,
     options: TableOptions,
     adopted: Option<String>,
 ) -> Result<BoundDdl> {
-    let parent = own_name(&partition.table)?;
+    let parent = binder.relation_name(&partition.table)?;
     let table = binder.catalog.table(&parent).ok_or_else(|| undefined_table(&parent))?;
+    if name.schema() != parent.schema() {
+        return Err(Error::unsupported("a partition must be in the schema of its table"));
+    }
     if options.fragments.is_some()
         || options.colocate_with.is_some()
         || options.read_balance.is_some()
@@ -35,8 +38,12 @@ pub(super) fn create_fragment(
     check_sites_exist(&options.sites, binder.catalog)?;
     check_replication(table, &options, binder.catalog)?;
     let is_adopted = adopted.is_some();
-    let fragment =
-        NewFragment { name, bounds: bounds(binder, table, &partition.bound)?, sites: options.sites, adopted };
+    let fragment = NewFragment {
+        name: name.to_string(),
+        bounds: bounds(binder, table, &partition.bound)?,
+        sites: options.sites,
+        adopted,
+    };
     let mut bound = BoundDdl::single("CREATE TABLE", CatalogCommand::CreateFragment { table: parent, fragment });
     if options.retention.or(options.refresh).is_some()
         || options.topic.is_some()
@@ -47,7 +54,7 @@ pub(super) fn create_fragment(
     if is_adopted {
         // The external database has not enforced these constraints on the existing rows.
         for check in &table.checks {
-            bound.steps.push(validation::check(&table.name, &check.name, &check.expression)?);
+            bound.steps.push(validation::check(binder.catalog, &table.name, &check.name, &check.expression)?);
         }
     }
     Ok(bound)

@@ -4,12 +4,11 @@
 //! are rejected by name.
 
 use super::roles::{check_granted_by, grantee};
-use super::{Binder, BoundDdl, endpoint_name, own_name, plain_name, table_name, undefined_table};
+use super::{Binder, BoundDdl, endpoint_name, plain_name, public_name, undefined_table};
 use atoll_model::{
-    BLOBS_TABLE, Catalog, CatalogCommand, Error, ErrorKind, Grant, NamedObject, Privileges, RelationId, Result,
-    SYSTEM_SCHEMA, Securable,
+    BLOBS_TABLE, Catalog, CatalogCommand, Error, ErrorKind, Grant, NamedObject, Privileges, RelationId, RelationName,
+    Result, SYSTEM_SCHEMA, Securable,
 };
-use atoll_query::access::Identity;
 use atoll_query::names::PUBLIC;
 use atoll_sql::syntax::tree::{
     self, GrantChange, GrantTarget, ObjectClass, ObjectKind, ObjectName, Phrase, Privilege, QualifiedName, Statement,
@@ -18,15 +17,15 @@ use atoll_sql::syntax::tree::{
 /// An object on which privileges are granted.
 struct Target {
     /// `None` for the schema.
-    relation: Option<String>,
+    relation: Option<RelationName>,
     securable: Securable,
     /// The kind of object, as PostgreSQL's messages name it.
     kind: &'static str,
 }
 
 impl Target {
-    fn relation(name: &str, kind: &'static str, id: RelationId) -> Self {
-        Target { relation: Some(name.to_owned()), securable: Securable::Relation(id), kind }
+    fn relation(name: &RelationName, kind: &'static str, id: RelationId) -> Self {
+        Target { relation: Some(name.clone()), securable: Securable::Relation(id), kind }
     }
 }
 
@@ -40,9 +39,13 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
     let mut bound = BoundDdl::empty(if grant.change.revoke { "REVOKE" } else { "GRANT" });
     if targets_blob_table(&grant.target) && binder.catalog.table(BLOBS_TABLE).is_none() {
         bound.apply(CatalogCommand::CreateBlobs);
-        bind_privileges(grant, &binder.catalog.apply(&CatalogCommand::CreateBlobs)?, binder.identity, &mut bound)?;
+        bind_privileges(
+            grant,
+            &Binder { catalog: &binder.catalog.apply(&CatalogCommand::CreateBlobs)?, ..*binder },
+            &mut bound,
+        )?;
     } else {
-        bind_privileges(grant, binder.catalog, binder.identity, &mut bound)?;
+        bind_privileges(grant, binder, &mut bound)?;
     }
     Ok(Some(bound))
 }
@@ -51,12 +54,12 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
 ///
 /// # Errors
 /// `NotSupported` for any other relation.
-pub(crate) fn user_relation_name(name: &QualifiedName) -> Result<String> {
-    if is_blob_table(name) { Ok(BLOBS_TABLE.to_owned()) } else { own_name(name) }
+pub(crate) fn user_relation_name(binder: &Binder<'_>, name: &QualifiedName) -> Result<RelationName> {
+    if is_blob_table(name) { Ok(BLOBS_TABLE.into()) } else { binder.relation_name(name) }
 }
 
 fn is_blob_table(name: &QualifiedName) -> bool {
-    *name == table_name(BLOBS_TABLE)
+    *name == public_name(BLOBS_TABLE)
 }
 
 fn targets_blob_table(target: &GrantTarget) -> bool {
@@ -64,11 +67,12 @@ fn targets_blob_table(target: &GrantTarget) -> bool {
     names.iter().any(|name| plain_name(name).is_ok_and(is_blob_table))
 }
 
-fn bind_privileges(grant: &tree::Grant, catalog: &Catalog, identity: &Identity, bound: &mut BoundDdl) -> Result<()> {
+fn bind_privileges(grant: &tree::Grant, binder: &Binder<'_>, bound: &mut BoundDdl) -> Result<()> {
+    let catalog = binder.catalog;
     let GrantChange { revoke, ref grantees, with_option, ref granted_by, cascade } = grant.change;
     check_granted_by(granted_by.as_ref())?;
-    let grantees: Vec<Option<String>> = grantees.iter().map(|role| grantee(role, identity)).collect();
-    let targets = resolve_targets(grant, catalog)?;
+    let grantees: Vec<Option<String>> = grantees.iter().map(|role| grantee(role, binder.identity)).collect();
+    let targets = resolve_targets(grant, binder)?;
     for name in grantees.iter().flatten() {
         catalog.role_named(name)?;
     }
@@ -79,10 +83,10 @@ fn bind_privileges(grant: &tree::Grant, catalog: &Catalog, identity: &Identity, 
             return Err(Error::unsupported("revoking USAGE on schema public is not supported")
                 .hint("Use REVOKE CREATE ON SCHEMA public, or revoke privileges on the objects in the schema."));
         }
-        let (grantor, grantable) = catalog.grantor_for(&identity.current_user, object.securable, requested);
+        let (grantor, grantable) = catalog.grantor_for(&binder.identity.current_user, object.securable, requested);
         let granted = requested.intersection(grantable);
         let name = object.relation.as_deref().unwrap_or(PUBLIC);
-        if grantable.is_empty() && catalog.privileges_of(&identity.current_user, object.securable).is_empty() {
+        if grantable.is_empty() && catalog.privileges_of(&binder.identity.current_user, object.securable).is_empty() {
             let message = format!("permission denied for {} {name}", object.kind);
             return Err(Error::new(ErrorKind::InsufficientPrivilege, message));
         }
@@ -129,10 +133,11 @@ fn requested_privileges(privileges: &[Privilege], object: &Target, catalog: &Cat
     Ok(requested)
 }
 
-fn resolve_targets(grant: &tree::Grant, catalog: &Catalog) -> Result<Vec<Target>> {
+fn resolve_targets(grant: &tree::Grant, binder: &Binder<'_>) -> Result<Vec<Target>> {
+    let catalog = binder.catalog;
     match &grant.target {
         GrantTarget::Objects { kind: ObjectKind::Database, .. } => check_database_grant(grant).map(|()| vec![]),
-        GrantTarget::Objects { kind, names } => names.iter().map(|name| resolve_target(*kind, name, catalog)).collect(),
+        GrantTarget::Objects { kind, names } => names.iter().map(|name| resolve_target(*kind, name, binder)).collect(),
         GrantTarget::AllInSchemas { class, schemas } => {
             schemas.iter().try_for_each(|schema| check_schema(schema))?;
             all_of_class(*class, catalog)
@@ -157,17 +162,18 @@ fn all_of_class(class: ObjectClass, catalog: &Catalog) -> Result<Vec<Target>> {
     }
 }
 
-fn resolve_target(kind: ObjectKind, name: &ObjectName, catalog: &Catalog) -> Result<Target> {
+fn resolve_target(kind: ObjectKind, name: &ObjectName, binder: &Binder<'_>) -> Result<Target> {
+    let catalog = binder.catalog;
     match (kind, name) {
         (ObjectKind::Table | ObjectKind::Sequence, ObjectName::Plain(name)) => {
-            resolve_relation(kind, &user_relation_name(name)?, catalog)
+            resolve_relation(kind, &user_relation_name(binder, name)?, catalog)
         }
         (ObjectKind::Schema, ObjectName::Plain(schema)) => {
             check_schema(&schema.name)?;
             Ok(Target { relation: None, securable: Securable::Schema, kind: "schema" })
         }
         (_, ObjectName::Endpoint(name)) => {
-            let name = endpoint_name(name);
+            let name = RelationName::public(&endpoint_name(name));
             match catalog.endpoint(&name) {
                 Some(endpoint) => Ok(Target::relation(&name, "endpoint", endpoint.id)),
                 None => Err(Error::new(ErrorKind::UndefinedObject, format!("endpoint {name} does not exist"))),
@@ -177,7 +183,7 @@ fn resolve_target(kind: ObjectKind, name: &ObjectName, catalog: &Catalog) -> Res
     }
 }
 
-fn resolve_relation(kind: ObjectKind, name: &str, catalog: &Catalog) -> Result<Target> {
+fn resolve_relation(kind: ObjectKind, name: &RelationName, catalog: &Catalog) -> Result<Target> {
     let wrong_type = |problem: &str| Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" {problem}")));
     match catalog.names.get(name) {
         Some(NamedObject::Sequence(id)) => Ok(Target::relation(name, "sequence", *id)),

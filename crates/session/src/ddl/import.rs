@@ -8,24 +8,19 @@
 use super::column::plain;
 use super::{Binder, BoundDdl, expression, sequence, types};
 use atoll_model::{
-    CatalogCommand, Error, ErrorKind, NewColumn, NewFragmentation, NewIndex, NewSequence, NewTable, Result, Site,
-    SiteEngine,
+    CatalogCommand, Error, ErrorKind, NewColumn, NewFragmentation, NewIndex, NewSequence, NewTable, RelationName,
+    Result, Site, SiteEngine,
 };
 use atoll_ports::site::{SiteColumn, SiteTable};
-use atoll_query::names::PUBLIC;
-use atoll_sql::syntax::parse_expression;
-use atoll_sql::syntax::tree::{ImportFilter, ImportForeignSchema, TableReference};
+use atoll_sql::syntax::tree::{ImportFilter, ImportForeignSchema, QualifiedName, TableReference};
+use atoll_sql::syntax::{build, parse_expression};
 
 /// Maximum number of reasons listed in one error.
 const MAX_REASONS: usize = 20;
 
 /// Rejects unsupported clauses. Call it before asking the site for its tables.
 pub(crate) fn check_import(import: &ImportForeignSchema) -> Result<()> {
-    let ImportForeignSchema { schema: _, tables, server: _, into, options } = import;
-    if into.as_ref().is_some_and(|schema| schema != PUBLIC) {
-        return Err(Error::unsupported("tables can only be imported INTO public")
-            .detail("All tables are in schema \"public\"."));
-    }
+    let ImportForeignSchema { schema: _, tables, server: _, into: _, options } = import;
     if !options.is_empty() {
         return Err(Error::unsupported("OPTIONS is not supported in IMPORT FOREIGN SCHEMA"));
     }
@@ -62,7 +57,9 @@ pub(crate) fn import_schema(
     let mut bound = BoundDdl::empty("IMPORT FOREIGN SCHEMA");
     let (mut reasons, mut rejected) = (vec![], vec![]);
     for table in tables.iter().filter(is_selected) {
-        match import_table(binder, site, schema, table) {
+        let qualifiers = import.into.iter().cloned().collect();
+        let name = binder.new_name(&QualifiedName { qualifiers, ..build::name(&table.name) })?;
+        match import_table(binder, site, schema, table, &name) {
             Ok(new) => bound.apply(CatalogCommand::CreateTable(Box::new(new))),
             Err(reason) => {
                 reasons.push(format!("{}: {reason}", table.name));
@@ -89,12 +86,18 @@ pub(crate) fn import_schema(
 }
 
 /// Converts one table, or returns the reason why it cannot be imported.
-fn import_table(binder: &Binder<'_>, site: &Site, schema: &str, table: &SiteTable) -> Result<NewTable, String> {
-    if binder.catalog.names.contains_key(&table.name) {
+fn import_table(
+    binder: &Binder<'_>,
+    site: &Site,
+    schema: &str,
+    table: &SiteTable,
+    name: &RelationName,
+) -> Result<NewTable, String> {
+    if binder.catalog.names.contains_key(name) {
         return Err("relation already exists".into());
     }
     let columns = table.columns.iter().map(|column| {
-        import_column(binder, table, column).map_err(|reason| format!("column \"{}\" {reason}", column.name))
+        import_column(binder, name, column).map_err(|reason| format!("column \"{}\" {reason}", column.name))
     });
     let columns = columns.collect::<Result<Vec<NewColumn>, String>>()?;
     let all_not_null = |names: &Vec<String>| {
@@ -111,16 +114,16 @@ fn import_table(binder: &Binder<'_>, site: &Site, schema: &str, table: &SiteTabl
         primary_key: Some((None, key)),
         uniques: unique
             .into_iter()
-            .map(|columns| NewIndex { name: None, columns, unique: true, constraint: true })
+            .map(|columns| NewIndex { unique: true, constraint: true, ..NewIndex::new(columns) })
             .collect(),
         fragmentation: NewFragmentation::Replicated,
         sites: vec![site.name.clone()],
         adopted: Some(format!("{schema}.{}", table.name)),
-        ..NewTable::new(&table.name, columns)
+        ..NewTable::new(name, columns)
     })
 }
 
-fn import_column(binder: &Binder<'_>, table: &SiteTable, column: &SiteColumn) -> Result<NewColumn, String> {
+fn import_column(binder: &Binder<'_>, name: &RelationName, column: &SiteColumn) -> Result<NewColumn, String> {
     let ty = column.ty.as_ref().and_then(|ty| types::for_new_column(ty, binder.exact_types).ok());
     let Some(ty) = ty else { return Err(format!("has unsupported type {}", column.declared_type)) };
     if let Some(problem) = column.problem {
@@ -128,7 +131,7 @@ fn import_column(binder: &Binder<'_>, table: &SiteTable, column: &SiteColumn) ->
     }
     let mut new = NewColumn { not_null: column.not_null, ..plain(&column.name, ty) };
     if let Some(sequence) = &column.sequence {
-        let standard = sequence::define_owned(binder.catalog, &table.name, &new.name, &new.ty, &[]);
+        let standard = sequence::define_owned(binder, name, &new.name, &new.ty, &[]);
         let name = standard.map_err(|error| error.to_string())?.name;
         new.identity = Some((false, NewSequence { name, ..sequence.clone() }));
     } else if let Some(default) = &column.default {

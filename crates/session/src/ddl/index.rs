@@ -2,12 +2,13 @@
 //!
 //! Invariant: an index is an ascending B-tree over columns, and covers all rows of all fragments of its table.
 
-use super::{BoundDdl, parameters, relation_name, types, undefined_table};
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, NamedObject, NewIndex, Result};
+use super::{Binder, BoundDdl, parameters, types, undefined_table};
+use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, NewIndex, Result};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{CreateIndex, ExprKind, IndexElement, StorageOption};
 
-pub(super) fn create_index(catalog: &Catalog, create: &CreateIndex) -> Result<BoundDdl> {
+pub(super) fn create_index(binder: &Binder<'_>, create: &CreateIndex) -> Result<BoundDdl> {
+    let catalog = binder.catalog;
     let CreateIndex {
         name,
         unique,
@@ -26,9 +27,11 @@ pub(super) fn create_index(catalog: &Catalog, create: &CreateIndex) -> Result<Bo
     if table.only {
         return Err(Error::unsupported("CREATE INDEX … ON ONLY is not supported"));
     }
-    let table = relation_name(&table.name)?;
-    let name = name.as_ref().map(|name| relation_name(&build::name(name))).transpose()?;
-    if let Some(name) = name.as_ref().filter(|name| *if_not_exists && catalog.names.contains_key(*name)) {
+    let table = binder.relation_name(&table.name)?;
+    let name =
+        name.as_ref().map(|name| binder.relation_name(&build::name(name)).map(|name| name.to_string())).transpose()?;
+    if let Some(name) = name.as_ref().filter(|name| *if_not_exists && catalog.names.contains_key(&table.sibling(name)))
+    {
         return Ok(BoundDdl::skipped_existing("CREATE INDEX", name));
     }
     match catalog.names.get(&table).ok_or_else(|| undefined_table(&table))? {

@@ -48,7 +48,7 @@ pub(crate) use create::create_table;
 pub(crate) use endpoint::endpoint_name;
 pub(crate) use grant::user_relation_name;
 pub(crate) use import::{check_import, import_schema};
-pub(crate) use names::{own_name, plain_name, relation_name, table_name, undefined_table};
+pub(crate) use names::{own_name, plain_name, public_name, table_name, undefined_table};
 pub(crate) use steps::{BoundDdl, DdlStep};
 pub(crate) use types::sql_type;
 
@@ -63,22 +63,21 @@ pub(crate) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
             return Ok(Some(bound));
         }
     }
-    let catalog = binder.catalog;
     let bound = match statement {
         Statement::CreateTable(create) if create.query.is_none() => create_table(binder, create, None),
         Statement::AlterTable(alter) => alter::alter_table(binder, alter),
-        Statement::AlterObject(alter) => alter::alter_object(catalog, alter),
-        Statement::CreateIndex(create) => index::create_index(catalog, create),
+        Statement::AlterObject(alter) => alter::alter_object(binder, alter),
+        Statement::CreateIndex(create) => index::create_index(binder, create),
         Statement::CreateView(create) => view::create_view(binder, create),
-        Statement::CreateSequence(create) => sequence::create_sequence(catalog, create),
+        Statement::CreateSequence(create) => sequence::create_sequence(binder, create),
         Statement::AlterSequence { name, if_exists, options } => {
-            sequence::alter_sequence(catalog, name, *if_exists, options)
+            sequence::alter_sequence(binder, name, *if_exists, options)
         }
-        Statement::Drop(objects) => drop::drop_objects(catalog, objects),
+        Statement::Drop(objects) => drop::drop_objects(binder, objects),
         Statement::Truncate { tables, restart_identity, cascade } => {
-            drop::truncate(catalog, tables, *restart_identity, *cascade)
+            drop::truncate(binder, tables, *restart_identity, *cascade)
         }
-        Statement::Comment { object, text } => comment::comment(catalog, object, text.as_deref()),
+        Statement::Comment { object, text } => comment::comment(binder, object, text.as_deref()),
         Statement::CreateSchema(create) => database::create_schema(create),
         Statement::CreateExtension(create) => database::create_extension(create),
         _ => return Ok(None),

@@ -1,52 +1,118 @@
 //! Converts between the names in statements and the names in the catalog.
 //!
-//! Invariant: DDL can name only the relations of schema `public`. The catalog stores those without their schema.
+//! Invariant: DDL can name only the objects in the user schemas of the session's database.
 
-use atoll_model::{ColumnId, Error, ErrorKind, Result, SYSTEM_SCHEMA, Table};
-use atoll_query::names::{DATABASE, PUBLIC};
+use super::Binder;
+use atoll_model::{
+    Catalog, ColumnId, Error, ErrorKind, RelationId, RelationName, Result, SYSTEM_SCHEMA, SchemaId, Table,
+};
+use atoll_query::names::{self, PG_TEMP, PUBLIC, SearchPath, is_system_schema};
 use atoll_sql::syntax::build;
 use atoll_sql::syntax::tree::{Name, ObjectName, QualifiedName};
 
-/// Returns true if the schema exists. The set of schemas is fixed.
-pub(super) fn is_schema(name: &str) -> bool {
-    matches!(name, PUBLIC | "pg_catalog" | "information_schema" | "atoll")
-}
+/// The schema of a missing relation if the search path is empty. No schema has this ID.
+const NO_SCHEMA: SchemaId = SchemaId(0);
 
-/// Returns the schema that a relation's name refers to. The quoted name `"atoll.t"` counts as a table of `atoll`.
-fn schema_of(name: &QualifiedName) -> Result<&str> {
-    let schema = match name.qualifiers.as_slice() {
-        [] => PUBLIC,
-        [schema] => schema.as_str(),
-        [database, schema] if database == DATABASE => schema.as_str(),
-        [_, _] => return Err(Error::unsupported(format!("cross-database references are not implemented: {name}"))),
-        _ => {
-            let message = format!("improper relation name (too many dotted names): {name}");
-            return Err(Error::new(ErrorKind::Syntax, message));
-        }
-    };
-    Ok(if name.name.starts_with(SYSTEM_SCHEMA) { "atoll" } else { schema })
-}
+impl Binder<'_> {
+    /// Returns the session's search path.
+    pub(crate) fn path(&self) -> SearchPath {
+        SearchPath::new(self.catalog, self.identity)
+    }
 
-/// Resolves the name of a relation in schema `public`. Fails with 42501 for a system schema, and with 3F000 for an
-/// unknown one.
-pub(crate) fn relation_name(name: &QualifiedName) -> Result<String> {
-    match schema_of(name)? {
-        PUBLIC => Ok(name.name.to_string()),
-        schema if is_schema(schema) => {
-            Err(Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for schema {schema}")))
+    /// Returns the schema that qualifies a name. The quoted name `"atoll.t"` counts as a table of `atoll`.
+    fn qualifier<'n>(&self, name: &'n QualifiedName) -> Result<Option<&'n str>> {
+        match name.qualifiers.as_slice() {
+            _ if name.name.starts_with(SYSTEM_SCHEMA) => Ok(Some("atoll")),
+            [] => Ok(None),
+            [schema] => Ok(Some(schema)),
+            [database, schema] if database == self.catalog.database_name(self.identity.database) => Ok(Some(schema)),
+            [_, _] => Err(Error::unsupported(format!("cross-database references are not implemented: {name}"))),
+            _ => Err(Error::new(ErrorKind::Syntax, format!("improper relation name (too many dotted names): {name}"))),
         }
-        schema => Err(Error::new(ErrorKind::InvalidSchema, format!("schema \"{schema}\" does not exist"))),
+    }
+
+    /// Resolves a user schema, without a check of privileges. Fails with 42501 for a system schema.
+    pub(crate) fn schema_named(&self, name: &str) -> Result<SchemaId> {
+        if is_system_schema(name) {
+            return Err(schema_denied(name));
+        }
+        let stored = self.identity.temporary_schema.as_deref().filter(|_| name == PG_TEMP).unwrap_or(name);
+        self.catalog
+            .schema(self.identity.database, stored)
+            .map(|schema| schema.id)
+            .ok_or_else(|| undefined_schema(name))
+    }
+
+    /// Returns the user schemas in which a name is looked up, in order.
+    pub(crate) fn schemas_for(&self, name: &QualifiedName) -> Result<Vec<SchemaId>> {
+        Ok(match self.qualifier(name)? {
+            None => self.path().schemas().to_vec(),
+            Some(schema) if is_system_schema(schema) => vec![],
+            Some(schema) => vec![self.path().schema(self.catalog, schema)?.ok_or_else(|| undefined_schema(schema))?],
+        })
+    }
+
+    /// Resolves the name of a relation. Returns `None` if the relation or its schema does not exist.
+    pub(crate) fn find_relation(&self, name: &QualifiedName) -> Result<Option<RelationName>> {
+        match self.qualifier(name)? {
+            Some(schema) if is_system_schema(schema) => Err(schema_denied(schema)),
+            schema => self.path().relation(self.catalog, schema, &name.name),
+        }
+    }
+
+    /// Resolves the name of a relation. If there is no such relation, the result is not in the catalog.
+    pub(crate) fn relation_name(&self, name: &QualifiedName) -> Result<RelationName> {
+        if let Some(found) = self.find_relation(name)? {
+            return Ok(found);
+        }
+        Ok(RelationName::new(self.schemas_for(name)?.first().copied().unwrap_or(NO_SCHEMA), &name.name))
+    }
+
+    /// Resolves the name of a new object, and checks that the role may create objects in its schema.
+    pub(crate) fn new_name(&self, name: &QualifiedName) -> Result<RelationName> {
+        let no_schema = || Error::new(ErrorKind::InvalidSchema, "no schema has been selected to create in");
+        let schema = match self.qualifier(name)? {
+            Some(schema) => self.schema_named(schema)?,
+            None => self.path().creation_schema().ok_or_else(no_schema)?,
+        };
+        self.check_create(schema)?;
+        Ok(RelationName::new(schema, &name.name))
+    }
+
+    /// Checks that the role may create objects in a schema.
+    pub(crate) fn check_create(&self, schema: SchemaId) -> Result<()> {
+        if self.catalog.is_temporary(schema) && self.path().temporary_schema() != Some(schema) {
+            let message = "cannot create relations in temporary schemas of other sessions";
+            return Err(Error::new(ErrorKind::InvalidTableDefinition, message));
+        }
+        Ok(())
+    }
+
+    /// Checks that the role has the privileges of an object's owner.
+    pub(crate) fn check_owner(&self, object: RelationId, kind: &str, name: &str) -> Result<()> {
+        if self.catalog.has_privileges_of_role(&self.identity.current_user, self.catalog.owner_of(object)) {
+            return Ok(());
+        }
+        Err(Error::new(ErrorKind::InsufficientPrivilege, format!("must be owner of {kind} {name}")))
     }
 }
 
-/// Like [`relation_name`], but fails with 0A000 for any other schema. CREATE TABLE and Atoll's own statements use it.
-pub(crate) fn own_name(name: &QualifiedName) -> Result<String> {
-    match schema_of(name)? {
-        PUBLIC => Ok(name.name.to_string()),
-        "pg_temp" => Err(Error::unsupported("temporary tables are not supported")),
-        schema => Err(Error::unsupported(format!("schema \"{schema}\" is not supported in this statement"))
-            .detail("All tables are in schema \"public\".")),
+/// Resolves the name of a topic, which can only be in [`SchemaId::PUBLIC`].
+pub(crate) fn own_name(binder: &Binder<'_>, name: &QualifiedName) -> Result<RelationName> {
+    let schema = binder.qualifier(name)?.unwrap_or(PUBLIC);
+    if schema == PUBLIC && binder.schema_named(schema)? == SchemaId::PUBLIC {
+        return Ok(RelationName::public(&name.name));
     }
+    Err(Error::unsupported(format!("schema \"{schema}\" is not supported in this statement"))
+        .detail("Topics, consumers and endpoints are in schema \"public\" of database \"atoll\"."))
+}
+
+pub(super) fn undefined_schema(name: &str) -> Error {
+    Error::new(ErrorKind::InvalidSchema, format!("schema \"{name}\" does not exist"))
+}
+
+fn schema_denied(name: &str) -> Error {
+    Error::new(ErrorKind::InsufficientPrivilege, format!("permission denied for schema {name}"))
 }
 
 /// Returns the name of an object whose kind has plain names.
@@ -58,7 +124,13 @@ pub(crate) fn plain_name(name: &ObjectName) -> Result<&QualifiedName> {
 }
 
 /// Returns the name by which a generated statement refers to a relation of the catalog.
-pub(crate) fn table_name(name: &str) -> QualifiedName {
+pub(crate) fn table_name(catalog: &Catalog, name: &RelationName) -> QualifiedName {
+    let (schema, name) = names::qualified(catalog, name);
+    build::qualified_name(schema, name)
+}
+
+/// Returns the name by which a generated statement refers to a topic or a stored system table.
+pub(crate) fn public_name(name: &str) -> QualifiedName {
     match name.strip_prefix(SYSTEM_SCHEMA) {
         Some(name) => build::qualified_name("atoll", name),
         None => build::qualified_name(PUBLIC, name),

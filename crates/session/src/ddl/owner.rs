@@ -3,8 +3,8 @@
 //! Invariant: DROP OWNED only revokes privileges. It never drops an object.
 
 use super::roles::role_name;
-use super::{Binder, BoundDdl, endpoint_name, relation_name, undefined_table, user_relation_name};
-use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, Result};
+use super::{Binder, BoundDdl, endpoint_name, undefined_table, user_relation_name};
+use atoll_model::{CatalogCommand, Error, ErrorKind, NamedObject, RelationName, Result};
 use atoll_sql::syntax::tree::{ObjectAction, ObjectKind, ObjectName, Phrase, RoleName, Statement, TableAction};
 
 /// Binds a statement that only changes ownership. Returns `None` for any other statement.
@@ -13,16 +13,16 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
         Statement::AlterTable(alter) => {
             let [TableAction::OwnerTo(owner)] = alter.actions.as_slice() else { return Ok(None) };
             let name = match alter.kind {
-                ObjectKind::Table => relation_name(&alter.table.name)?,
-                _ => user_relation_name(&alter.table.name)?,
+                ObjectKind::Table => binder.relation_name(&alter.table.name)?,
+                _ => user_relation_name(binder, &alter.table.name)?,
             };
             set_owner(alter.kind, &name, alter.if_exists, owner, binder)?
         }
         Statement::AlterObject(alter) => {
             let ObjectAction::OwnerTo(owner) = &alter.action else { return Ok(None) };
             let name = match &alter.object.name {
-                ObjectName::Plain(name) => name.name.to_string(),
-                ObjectName::Endpoint(name) => endpoint_name(name),
+                ObjectName::Plain(name) => RelationName::public(&name.name),
+                ObjectName::Endpoint(name) => RelationName::public(&endpoint_name(name)),
                 _ => return Ok(None),
             };
             set_owner(alter.object.kind, &name, alter.if_exists, owner, binder)?
@@ -47,7 +47,13 @@ pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<
     }))
 }
 
-fn set_owner(kind: ObjectKind, name: &str, if_exists: bool, owner: &RoleName, binder: &Binder<'_>) -> Result<BoundDdl> {
+fn set_owner(
+    kind: ObjectKind,
+    name: &RelationName,
+    if_exists: bool,
+    owner: &RoleName,
+    binder: &Binder<'_>,
+) -> Result<BoundDdl> {
     let (catalog, owner) = (binder.catalog, role_name(owner, binder.identity)?);
     let object = catalog.names.get(name);
     let consumer = catalog.consumer(name).filter(|_| kind == ObjectKind::Consumer);
@@ -84,7 +90,7 @@ fn set_owner(kind: ObjectKind, name: &str, if_exists: bool, owner: &RoleName, bi
     // A consumer's owner is the owner of its tables.
     let relations = match consumer {
         Some(consumer) => vec![consumer.definition.queue_table_name(), consumer.definition.dead_letter_table_name()],
-        None => vec![name.to_owned()],
+        None => vec![name.clone()],
     };
     let mut bound = BoundDdl::empty(tag);
     for relation in relations {

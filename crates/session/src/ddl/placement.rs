@@ -81,7 +81,8 @@ fn colocation(table: &NewTable, parent: &str, options: &TableOptions, catalog: &
             "cannot specify sites, fragments or replicas for a co-located table, which inherits them from its parent",
         ));
     }
-    match (&options.replication, &catalog.table(parent).map(|parent| replication(catalog, parent))) {
+    match (&options.replication, &catalog.table(table.name.sibling(parent)).map(|parent| replication(catalog, parent)))
+    {
         // The catalog reports a more specific error for these.
         (Some(Replication::Leaderless(_)), _) | (_, Some(Replication::Leaderless(_))) => {}
         (Some(own), Some(inherited)) if own != inherited => {
@@ -92,7 +93,7 @@ fn colocation(table: &NewTable, parent: &str, options: &TableOptions, catalog: &
     }
     let column = options.colocate_on.clone().unwrap_or_default();
     check_columns_exist(table, std::slice::from_ref(&column), "named in partition key")?;
-    Ok(NewFragmentation::Derived { parent: parent.to_owned(), column })
+    Ok(NewFragmentation::Derived { parent: table.name.sibling(parent), column })
 }
 
 fn partitioning(table: &NewTable, partition_by: &PartitionBy) -> Result<NewFragmentation> {

@@ -6,7 +6,7 @@ use super::names::column_names;
 use super::{BoundDdl, DdlStep, column, constraint, table_name, types, validation};
 use atoll_model::{
     Catalog, CatalogCommand, Column, Error, FragmentBounds, Fragmentation, NewColumn, NewFragmentation, NewIndex,
-    NewTable, ROW_ID_COLUMN, Result, Table, choose_name,
+    NewTable, ROW_ID_COLUMN, RelationName, Result, Table, choose_name,
 };
 use atoll_sql::syntax::build;
 
@@ -22,20 +22,21 @@ pub(super) fn add_primary_key(
     }
     for name in &columns {
         column::find(table, name)?;
-        bound.steps.push(validation::not_null(&table.name, name));
+        bound.steps.push(validation::not_null(catalog, &table.name, name));
     }
     check_can_rebuild(catalog, table)?;
-    let free_name = |label| choose_name(&table.name, "", label, |name| catalog.names.contains_key(name));
-    let temporary = free_name("with_key");
+    let free_name =
+        |label| choose_name(&table.name, "", label, |name| catalog.names.contains_key(&table.name.sibling(name)));
+    let temporary = table.name.sibling(&free_name("with_key"));
     let mut new_table = copy_definition(catalog, table, &temporary)?;
     constraint::set_primary_key(&mut new_table, Some(name.unwrap_or_else(|| free_name("pkey"))), columns)?;
     types::narrow_key(catalog, &mut new_table);
     let names = || column::visible(table).map(|column| column.name.as_str());
-    let rows = build::select(names().map(build::column), build::table(table_name(&table.name)), None);
+    let rows = build::select(names().map(build::column), build::table(table_name(catalog, &table.name)), None);
 
     bound.apply(CatalogCommand::CreateTable(Box::new(new_table)));
     bound.apply(CatalogCommand::CopyAccess { relation: temporary.clone(), from: table.name.clone() });
-    bound.steps.push(DdlStep::Run(build::insert(table_name(&temporary), names(), rows).into()));
+    bound.steps.push(DdlStep::Run(build::insert(table_name(catalog, &temporary), names(), rows).into()));
     bound.apply(CatalogCommand::ReplaceTable { table: temporary, from: table.name.clone() });
     for index in &table.indexes {
         let index = NewIndex {
@@ -67,7 +68,7 @@ fn check_can_rebuild(catalog: &Catalog, table: &Table) -> Result<()> {
 }
 
 /// Returns a table named `name` with the columns, CHECK constraints and placement of `table`.
-fn copy_definition(catalog: &Catalog, table: &Table, name: &str) -> Result<NewTable> {
+fn copy_definition(catalog: &Catalog, table: &Table, name: &RelationName) -> Result<NewTable> {
     let mut sites: Vec<String> = vec![];
     for site in table.fragments.iter().flat_map(|fragment| &fragment.replicas).filter_map(|id| catalog.sites.get(id)) {
         if !sites.contains(&site.name) {

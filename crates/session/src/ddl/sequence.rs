@@ -4,19 +4,22 @@
 
 use super::names::split_column;
 use super::options::invalid;
-use super::{BoundDdl, DdlStep, own_name, relation_name, types, undefined_table};
-use atoll_model::{Catalog, CatalogCommand, Error, ErrorKind, NewSequence, Result, SqlType, TableChange, choose_name};
+use super::{Binder, BoundDdl, DdlStep, types, undefined_table};
+use atoll_model::{
+    CatalogCommand, Error, ErrorKind, NewSequence, RelationName, Result, SqlType, TableChange, choose_name,
+};
 use atoll_sql::syntax::tree::{CreateSequence, Persistence, QualifiedName, SequenceOption};
 use std::collections::HashSet;
 
-pub(super) fn create_sequence(catalog: &Catalog, create: &CreateSequence) -> Result<BoundDdl> {
+pub(super) fn create_sequence(binder: &Binder<'_>, create: &CreateSequence) -> Result<BoundDdl> {
+    let catalog = binder.catalog;
     let CreateSequence { name, persistence, if_not_exists, options } = create;
     match persistence {
         Persistence::Permanent => {}
         Persistence::Temporary => return Err(Error::unsupported("temporary sequences are not supported")),
         Persistence::Unlogged => return Err(Error::unsupported("UNLOGGED sequences are not supported")),
     }
-    let name = relation_name(name)?;
+    let name = binder.new_name(name)?;
     if *if_not_exists && catalog.names.contains_key(&name) {
         return Ok(BoundDdl::skipped_existing("CREATE SEQUENCE", &name));
     }
@@ -35,13 +38,14 @@ pub(super) fn create_sequence(catalog: &Catalog, create: &CreateSequence) -> Res
 }
 
 pub(super) fn alter_sequence(
-    catalog: &Catalog,
+    binder: &Binder<'_>,
     name: &QualifiedName,
     if_exists: bool,
     options: &[SequenceOption],
 ) -> Result<BoundDdl> {
+    let catalog = binder.catalog;
     let mut bound = BoundDdl::empty("ALTER SEQUENCE");
-    let name = own_name(name)?;
+    let name = binder.relation_name(name)?;
     let Some(sequence) = catalog.sequence(&name) else {
         return if if_exists { Ok(BoundDdl::skipped_missing(bound.tag, &name)) } else { Err(undefined_table(&name)) };
     };
@@ -61,7 +65,7 @@ pub(super) fn alter_sequence(
             SequenceOption::OwnedBy(Some(owner)) => {
                 let (table, column) = split_column(owner)?;
                 let change = TableChange::OwnSequence { column, sequence: name.clone() };
-                bound.apply(CatalogCommand::AlterTable { table: own_name(&table)?, change });
+                bound.apply(CatalogCommand::AlterTable { table: binder.relation_name(&table)?, change });
             }
             SequenceOption::OwnedBy(None) if sequence.owned_by.is_none() => {}
             SequenceOption::OwnedBy(None) => bound.warning(
@@ -79,17 +83,19 @@ pub(super) fn alter_sequence(
 
 /// Defines the sequence of a serial or identity column. Without SEQUENCE NAME, it gets PostgreSQL's default name.
 pub(super) fn define_owned(
-    catalog: &Catalog,
-    table: &str,
+    binder: &Binder<'_>,
+    table: &RelationName,
     column: &str,
     ty: &SqlType,
     options: &[SequenceOption],
 ) -> Result<NewSequence> {
+    let catalog = binder.catalog;
     let range = range_of(ty).ok_or_else(|| invalid("identity column type must be smallint, integer, or bigint"))?;
-    let mut name = choose_name(table, column, "seq", |name| catalog.names.contains_key(name));
+    let mut name =
+        table.sibling(&choose_name(table, column, "seq", |name| catalog.names.contains_key(&table.sibling(name))));
     for option in options {
         match option {
-            SequenceOption::Name(given) => name = own_name(given)?,
+            SequenceOption::Name(given) => name = table.sibling(&binder.relation_name(given)?),
             SequenceOption::As(_) => return Err(redundant_option()),
             _ => {}
         }
@@ -109,7 +115,7 @@ fn range_of(ty: &SqlType) -> Option<(i64, i64)> {
 
 /// Applies all options but the name and the type, which the caller has resolved.
 fn define(
-    name: String,
+    name: RelationName,
     ty: &SqlType,
     (type_min, type_max): (i64, i64),
     options: &[SequenceOption],

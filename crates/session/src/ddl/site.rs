@@ -83,5 +83,5 @@ fn no_blobs_check(catalog: &Catalog, site: &str) -> Option<DdlStep> {
     let error = Error::new(ErrorKind::DependentObjects, format!("cannot drop site \"{site}\" because it stores blobs"))
         .detail(format!("To list them, run SELECT id FROM {BLOBS_TABLE} WHERE site = {}.", quote_literal(site)));
     let is_at_site = build::binary(build::column("site"), "=", build::string(site));
-    Some(validation::no_rows(BLOBS_TABLE, Some(is_at_site), error))
+    Some(validation::no_rows(catalog, &BLOBS_TABLE.into(), Some(is_at_site), error))
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the steps run in order within one transaction, and each sees the catalog that the previous ones produced.
 
-use atoll_model::{Catalog, CatalogCommand, Error, Result, Table, TableChange};
+use atoll_model::{Catalog, CatalogCommand, Error, RelationName, Result, Table, TableChange};
 use atoll_ports::session::Notice;
 use atoll_sql::syntax::tree::Dml;
 
@@ -14,7 +14,7 @@ pub(crate) enum DdlStep {
     /// Runs a validation query against the catalog produced by the preceding steps. Fails if it returns a row.
     Check {
         /// The tables to lock against writes until the schema change is complete.
-        locked_tables: Vec<String>,
+        locked_tables: Vec<RelationName>,
         /// The query.
         query: Dml,
         /// The error to raise if the query returns a row.
@@ -25,7 +25,7 @@ pub(crate) enum DdlStep {
     /// Sets the next value of the counter that a preceding [`CatalogCommand::RestartSequence`] has created.
     Restart {
         /// The sequence name.
-        sequence: String,
+        sequence: RelationName,
         /// The next value.
         value: i64,
     },

@@ -1,13 +1,13 @@
 //! Tests that DDL statements bind to the expected steps, and that the catalog accepts those steps.
 
 use super::*;
-use atoll_model::{BOOTSTRAP_ROLE, Catalog, ErrorKind, FragmentBounds, Value};
+use atoll_model::{BOOTSTRAP_ROLE, Catalog, ErrorKind, FragmentBounds, RelationName, Value};
 use atoll_query::access::Identity;
 use atoll_query::schema::Definitions;
 use atoll_sql::syntax::parse;
 use std::sync::Arc;
 
-fn with_binder<T>(catalog: &Catalog, sql: &str, bind: impl FnOnce(&Binder<'_>) -> T) -> T {
+pub(super) fn with_binder<T>(catalog: &Catalog, sql: &str, bind: impl FnOnce(&Binder<'_>) -> T) -> T {
     let definitions = Arc::new(Definitions::new(Arc::new(catalog.clone())));
     bind(&Binder::new(&definitions, &Identity::of(BOOTSTRAP_ROLE), sql))
 }
@@ -198,7 +198,8 @@ fn constraints_are_checked_before_they_are_added() {
 #[test]
 fn cluster_tables_default_to_many_fragments() {
     let mut catalog = Catalog::initial();
-    let fragments = |catalog: &Catalog, table: &str| catalog.table(table).map(|t| t.fragments.len());
+    let fragments =
+        |catalog: &Catalog, table: &str| catalog.table(RelationName::public(table)).map(|t| t.fragments.len());
     run(&mut catalog, "CREATE TABLE alone (a int PRIMARY KEY)").expect("CREATE TABLE succeeds");
     assert_eq!(fragments(&catalog, "alone"), Some(1));
     run(
@@ -233,7 +234,7 @@ fn binds_adopted_tables() {
     let DdlStep::Check { query, .. } = &steps[1] else { panic!("{steps:?}") };
     assert_eq!(query.to_string(), "SELECT 1 FROM public.t WHERE NOT n > 0 LIMIT 1");
     let adopted = |table: &str| {
-        let fragments = &catalog.table(table).expect("the table exists").fragments;
+        let fragments = &catalog.table(RelationName::public(table)).expect("the table exists").fragments;
         fragments.iter().flat_map(|f| f.adopted.values().cloned()).collect::<Vec<_>>()
     };
     assert_eq!((adopted("t"), adopted("p")), (vec!["shop.t".into()], vec!["public.p".into()]));
@@ -270,7 +271,7 @@ fn imports_foreign_schema() {
         problem: None,
     };
     let mut id = column("id", Some(SqlType::Int4), true, None);
-    id.sequence = Some(NewSequence { name: String::new(), start: 8, increment: 1, min: 1, max: 100, cycle: false });
+    id.sequence = Some(NewSequence { name: "".into(), start: 8, increment: 1, min: 1, max: 100, cycle: false });
     let table = |name: &str, columns: Vec<SiteColumn>, key: Option<&str>, unique: &[&str]| SiteTable {
         name: name.into(),
         columns,

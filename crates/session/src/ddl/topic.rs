@@ -12,7 +12,7 @@ use atoll_sql::syntax::tree::{
 /// Binds ALTER TOPIC or DROP TOPIC. Returns `None` for any other statement.
 pub(super) fn bind(statement: &Statement, binder: &Binder<'_>) -> Result<Option<BoundDdl>> {
     match statement {
-        Statement::AlterTable(alter) if alter.kind == ObjectKind::Topic => alter_topic(alter).map(Some),
+        Statement::AlterTable(alter) if alter.kind == ObjectKind::Topic => alter_topic(binder, alter).map(Some),
         Statement::Drop(DropObjects { kind: ObjectKind::Topic, names, if_exists, cascade, .. }) => {
             drop_topics(names, *if_exists, *cascade, binder).map(Some)
         }
@@ -67,7 +67,7 @@ pub(super) fn broker_topic_definition(
     Ok(Some(BrokerTopic { site, name, partitions, key, ignores_unknown_fields }))
 }
 
-fn alter_topic(alter: &AlterTable) -> Result<BoundDdl> {
+fn alter_topic(binder: &Binder<'_>, alter: &AlterTable) -> Result<BoundDdl> {
     let [TableAction::SetOptions(changes)] = alter.actions.as_slice() else {
         return Err(Error::unsupported("ALTER TOPIC supports only SET (...) or OWNER TO")
             .hint("Use ALTER TABLE for other changes."));
@@ -75,7 +75,7 @@ fn alter_topic(alter: &AlterTable) -> Result<BoundDdl> {
     if alter.if_exists {
         return Err(Error::unsupported("ALTER TOPIC IF EXISTS ... SET is not supported"));
     }
-    let (name, changes) = (own_name(&alter.table.name)?, options::pairs(changes));
+    let (name, changes) = (own_name(binder, &alter.table.name)?, options::pairs(changes));
     let mut bound = BoundDdl::empty("ALTER TOPIC");
     if let Some((option, _)) = changes.iter().find(|(option, _)| option != "retention" && option != "unknown_fields") {
         return Err(Error::new(ErrorKind::InvalidParameterValue, format!("unrecognized parameter \"{option}\""))
@@ -94,7 +94,7 @@ fn alter_topic(alter: &AlterTable) -> Result<BoundDdl> {
 fn drop_topics(names: &[ObjectName], if_exists: bool, cascade: bool, binder: &Binder<'_>) -> Result<BoundDdl> {
     let mut bound = BoundDdl::empty("DROP TOPIC");
     for name in names {
-        let name = own_name(plain_name(name)?)?;
+        let name = own_name(binder, plain_name(name)?)?;
         if binder.catalog.is_topic(&name) {
             bound.apply(CatalogCommand::DropTable { name, cascade });
         } else if binder.catalog.names.contains_key(&name) {

@@ -4,7 +4,7 @@
 
 use super::column::repeated_name;
 use super::names::duplicate_column;
-use super::{Binder, BoundDdl, parameters, relation_name, stars};
+use super::{Binder, BoundDdl, parameters, stars};
 use atoll_model::{CatalogCommand, Error, ErrorKind, NewTable, RefreshSettings, Result};
 use atoll_query::clock;
 use atoll_sql::algebra::{self, OutputColumn, Plan, Relation};
@@ -13,7 +13,7 @@ use atoll_sql::syntax::tree::{CreateView, Dml, Name, Persistence, TableQuery, Ta
 pub(super) fn create_view(binder: &Binder<'_>, create: &CreateView) -> Result<BoundDdl> {
     let CreateView { name, or_replace, if_not_exists, persistence, recursive, columns, options, query, check_option } =
         create;
-    let name = relation_name(name)?;
+    let name = binder.new_name(name)?;
     match persistence {
         Persistence::Permanent => {}
         Persistence::Temporary => return Err(Error::unsupported("temporary views are not supported")),

@@ -96,7 +96,7 @@ impl Batch<'_> {
             tracing::warn!(
                 consumer = definition.name,
                 rejected,
-                reasons = definition.dead_letter_table_name(),
+                reasons = %definition.dead_letter_table_name(),
                 "events were dead-lettered"
             );
         }

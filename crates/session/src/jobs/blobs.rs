@@ -7,7 +7,7 @@
 //! rows are deleted, because the IDs may be stored elsewhere.
 
 use super::internal::{Parameter, compare, finish_transaction, first_rows, run, run_and_commit, time};
-use crate::ddl::table_name;
+use crate::ddl::{public_name, table_name};
 use crate::services::blobs::from_row;
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
@@ -71,7 +71,7 @@ fn unreferenced_condition(catalog: &Catalog, blobs: RelationId) -> Option<Expr> 
     for table in catalog.tables.values() {
         for key in table.foreign_keys.iter().filter(|key| key.parent == blobs) {
             let column = table.columns.iter().find(|column| key.columns == [column.id])?;
-            let child = build::aliased_table(table_name(&table.name), "child");
+            let child = build::aliased_table(table_name(catalog, &table.name), "child");
             let references =
                 build::binary(build::qualified_column("child", &column.name), "=", build::qualified_column(BLOB, "id"));
             conditions.push(build::not(build::exists(build::select([build::integer(1)], child, Some(references)))));
@@ -82,7 +82,7 @@ fn unreferenced_condition(catalog: &Catalog, blobs: RelationId) -> Option<Expr> 
 
 /// Builds a query for one column of the blobs that satisfy a condition.
 fn select(column: &str, condition: Expr) -> Query {
-    build::select([build::column(column)], build::table(table_name(BLOBS_TABLE)), Some(condition))
+    build::select([build::column(column)], build::table(public_name(BLOBS_TABLE)), Some(condition))
 }
 
 /// Restricts conditions to the page of IDs after `$1` and up to `$2`.
@@ -92,7 +92,7 @@ fn in_page(conditions: impl IntoIterator<Item = Expr>) -> Expr {
 
 fn set_unused_since(value: Expr, condition: Expr) -> Dml {
     let mut update =
-        build::update(table_name(BLOBS_TABLE), vec![build::assignment("unused_since", value)], Some(condition));
+        build::update(public_name(BLOBS_TABLE), vec![build::assignment("unused_since", value)], Some(condition));
     update.target.alias = Some(BLOB.into());
     update.into()
 }
@@ -147,7 +147,7 @@ async fn remove_rows(
     let ids = locked.into_iter().filter_map(|mut row| row.pop()).collect();
     let ids = (SqlType::Array(Box::new(SqlType::Text)), Value::Array(ids));
     let condition = build::and([is_expired, parse_expression("id = ANY ($4)")?, unused]);
-    let mut delete = build::delete(table_name(BLOBS_TABLE), Some(condition));
+    let mut delete = build::delete(public_name(BLOBS_TABLE), Some(condition));
     delete.target.alias = Some(BLOB.into());
     delete.returning = build::targets([build::star()]);
     let deleted = run(session, delete.into(), &[expiry_parameters, &[ids]].concat()).await?;

@@ -9,7 +9,7 @@ use super::events::{Event, Events, pending_events, take_events};
 use super::internal::{compare, finish_transaction, run};
 use super::program::Program;
 use super::subscription::Subscription;
-use crate::ddl::table_name;
+use crate::ddl::public_name;
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
 use atoll_model::{Catalog, Consumer, EVENT_ID, Error, ErrorKind, RelationId, Result, SqlType, Table, Value};
@@ -192,7 +192,7 @@ impl EventQueue<Event> for PendingEvents {
         event: &Event,
         error: &Error,
     ) -> Result<()> {
-        let queue_table = table_name(&batch.consumer.definition.queue_table_name());
+        let queue_table = public_name(&batch.consumer.definition.queue_table_name());
         let dequeue = build::delete(queue_table, Some(compare(EVENT_ID, "=", 1)));
         let id = Value::Text(event.id.clone());
         // Another worker may have processed the event concurrently.

@@ -8,7 +8,7 @@ use crate::ddl::table_name;
 use crate::job_state::RefreshInputs;
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
-use atoll_model::{Catalog, ErrorKind, RelationId, Result, SiteEngine};
+use atoll_model::{Catalog, ErrorKind, RelationId, RelationName, Result, SiteEngine};
 use atoll_query::clock;
 use atoll_sql::syntax::tree::Statement;
 use std::sync::{Arc, Weak};
@@ -52,7 +52,7 @@ pub(super) async fn refresh(engine: Weak<EngineShared>, id: RelationId) {
         Err(error) if error.kind() == ErrorKind::AdminShutdown => {}
         Err(error) => {
             if engine.jobs.record_failure(id, &error) {
-                tracing::warn!(view = table.name, %error, "could not refresh materialized view, retrying");
+                tracing::warn!(view = %table.name, %error, "could not refresh materialized view, retrying");
             }
             drop((catalog, engine));
             tokio::time::sleep(RETRY_DELAY).await;
@@ -60,9 +60,10 @@ pub(super) async fn refresh(engine: Weak<EngineShared>, id: RelationId) {
     }
 }
 
-async fn run_refresh(engine: &Arc<EngineShared>, catalog: &Catalog, id: RelationId, name: &str) -> Result<()> {
+async fn run_refresh(engine: &Arc<EngineShared>, catalog: &Catalog, id: RelationId, name: &RelationName) -> Result<()> {
     let mut session = SqlSession::internal(engine, catalog.owner_of(id), id, &format!("refresh of {name}"))?;
-    let statement = Statement::RefreshMaterializedView { name: table_name(name), concurrently: false, with_data: true };
+    let statement =
+        Statement::RefreshMaterializedView { name: table_name(catalog, name), concurrently: false, with_data: true };
     let result = run_statement(&mut session, statement, &[]).await;
     finish_transaction(session, result.map(drop)).await
 }

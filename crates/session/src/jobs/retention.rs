@@ -2,7 +2,7 @@
 //! responses of idempotent requests.
 
 use super::internal::{Parameter, compare, finish_transaction, first_rows, run, time};
-use crate::ddl::table_name;
+use crate::ddl::public_name;
 use crate::session::SqlSession;
 use crate::shared::EngineShared;
 use atoll_model::{BOOTSTRAP_ROLE, Catalog, EVENT_AT, EVENT_ID, RESPONSES_TABLE, RelationId, Result, SqlType, Value};
@@ -57,7 +57,7 @@ impl ExpiredRows {
         let Some(topic) = catalog.topics.get(&id) else {
             return Some(ExpiredRows {
                 id,
-                table: table.name.clone(),
+                table: table.name.to_string(),
                 sort_column: ("answered_at", SqlType::TimestampTz(None)),
                 condition: compare("answered_at", "<", 1),
                 parameters: vec![time(clock::now() - RESPONSE_TTL_MICROS)],
@@ -77,7 +77,7 @@ impl ExpiredRows {
         }
         Some(ExpiredRows {
             id,
-            table: table.name.clone(),
+            table: table.name.to_string(),
             sort_column: (EVENT_ID, SqlType::Uuid),
             condition: build::and(conditions),
             parameters: vec![(SqlType::Uuid, Value::Text(uuids::min_for_time(cutoff))), time(cutoff)],
@@ -94,7 +94,7 @@ impl ExpiredRows {
 
     async fn delete_batch(&self, session: &mut SqlSession) -> Result<bool> {
         let ExpiredRows { table, sort_column: (column, ty), condition, .. } = self;
-        let expired = build::select([build::column(column)], build::table(table_name(table)), Some(condition.clone()));
+        let expired = build::select([build::column(column)], build::table(public_name(table)), Some(condition.clone()));
         let find = first_rows(expired, &[*column], DELETE_BATCH_ROWS);
         let mut expired_keys = run(session, find.into(), &self.parameters).await?.rows;
         let count = expired_keys.len();
@@ -102,7 +102,7 @@ impl ExpiredRows {
         let mut parameters = self.parameters.clone();
         parameters.push((ty.clone(), last));
         let filter = build::and([condition.clone(), compare(column, "<=", parameters.len() as u32)]);
-        let delete = build::delete(table_name(table), Some(filter));
+        let delete = build::delete(public_name(table), Some(filter));
         run(session, delete.into(), &parameters).await?;
         Ok(count == DELETE_BATCH_ROWS)
     }
@@ -110,7 +110,7 @@ impl ExpiredRows {
 
 /// Builds `event_id IN (SELECT event_id FROM table)`.
 fn is_listed_in(table: &str) -> Expr {
-    let ids = build::select([build::column(EVENT_ID)], build::table(table_name(table)), None);
+    let ids = build::select([build::column(EVENT_ID)], build::table(public_name(table)), None);
     let (left, operator) = (Box::new(build::column(EVENT_ID)), Box::new(build::name("=")));
     ExprKind::Quantified { left, operator, all: false, right: QuantifiedSource::Subquery(Box::new(ids)) }.into()
 }

@@ -8,7 +8,7 @@
 use super::batch::{Batch, EventQueue, dead_letter_reason, write_dead_letter};
 use super::events::Events;
 use super::internal::{compare, finish_transaction, first_rows, run, run_and_commit};
-use crate::ddl::table_name;
+use crate::ddl::public_name;
 use crate::session::SqlSession;
 use atoll_model::{BrokerTopic, Error, ErrorKind, Result, Row, SqlType, Table, Value};
 use atoll_ports::broker::{Broker, Reader, Record};
@@ -168,7 +168,7 @@ async fn refresh_positions(batch: &Batch<'_>, broker: &dyn Broker, broker_topic:
 
 /// Processes the dead-lettered records that are marked for retry.
 async fn retry_dead_letters(batch: &Batch<'_>) -> Result<()> {
-    let dead_letter_table = table_name(&batch.consumer.definition.dead_letter_table_name());
+    let dead_letter_table = public_name(&batch.consumer.definition.dead_letter_table_name());
     let has_keys =
         batch.catalog.tables.get(&batch.consumer.dead_letter_table).is_some_and(|table| has_key_column(table));
     let key = if has_keys { build::column(RECORD_KEY) } else { ExprKind::Literal(Literal::Null).into() };
@@ -254,7 +254,7 @@ struct RetryQueue;
 
 impl RecordQueue for RetryQueue {
     async fn remove(&self, batch: &Batch<'_>, session: &mut SqlSession, records: &[DecodedRecord]) -> Result<()> {
-        let dead_letter_table = table_name(&batch.consumer.definition.dead_letter_table_name());
+        let dead_letter_table = public_name(&batch.consumer.definition.dead_letter_table_name());
         let filter =
             build::and([compare("partition", "=", 1), compare("record_offset", "=", 2), build::column("retry")]);
         let delete = build::delete(dead_letter_table, Some(filter));

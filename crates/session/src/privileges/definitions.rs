@@ -8,10 +8,10 @@ use super::{
     AuthorizationContext, check_administrator, check_relation, insufficient_privilege, permission_denied,
     relation_kind, roles,
 };
-use crate::ddl::{DdlStep, endpoint_name, relation_name};
+use crate::ddl::{Binder, DdlStep, endpoint_name};
 use atoll_model::{
     BLOBS_TABLE, BOOTSTRAP_ROLE, Catalog, CatalogCommand, Grant, NamedObject, NewFragmentation, NewTable, Privileges,
-    Result, Securable, TableChange,
+    RelationName, Result, Securable, TableChange,
 };
 use atoll_query::access::Identity;
 use atoll_sql::syntax::quote_identifier;
@@ -25,11 +25,16 @@ use atoll_sql::syntax::tree::{CreateTable, ObjectKind, ObjectName, QualifiedName
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-pub(crate) fn check_before_binding(statement: &Statement, context: &AuthorizationContext, role: &str) -> Result<()> {
+pub(crate) fn check_before_binding(
+    statement: &Statement,
+    context: &AuthorizationContext,
+    binder: &Binder<'_>,
+) -> Result<()> {
+    let role = &*binder.identity.current_user;
     let catalog: &Catalog = context.current();
     // Let a name that is not valid in schema `public` pass here, because the binder reports it.
     let check_named_owner =
-        |name: &QualifiedName| relation_name(name).map_or(Ok(()), |name| check_owner(catalog, role, &name));
+        |name: &QualifiedName| binder.relation_name(name).map_or(Ok(()), |name| check_owner(catalog, role, &name));
     match statement {
         // Without this check, any role could read everything that the site's credentials allow.
         Statement::ImportForeignSchema(_) => check_administrator(catalog, role, "adopt tables of a site"),
@@ -39,15 +44,15 @@ pub(crate) fn check_before_binding(statement: &Statement, context: &Authorizatio
         Statement::AlterObject(alter) => match (alter.object.kind, &alter.object.name) {
             (ObjectKind::Table, ObjectName::Plain(name)) => check_named_owner(name),
             (ObjectKind::Consumer, ObjectName::Plain(name)) => check_consumer_owner(catalog, role, &name.name),
-            (_, ObjectName::Endpoint(name)) => check_owner(catalog, role, &endpoint_name(name)),
+            (_, ObjectName::Endpoint(name)) => check_owner(catalog, role, &RelationName::public(&endpoint_name(name))),
             _ => Ok(()),
         },
         Statement::CreateIndex(create) => check_named_owner(&create.table.name),
-        Statement::CreateTable(create) => check_like_clauses(create, context, role),
+        Statement::CreateTable(create) => check_like_clauses(create, context, binder),
         // Skip relations that are not tables, so that the wrong-object-type error takes precedence.
         Statement::Truncate { tables, .. } => tables
             .iter()
-            .filter_map(|table| relation_name(&table.name).ok())
+            .filter_map(|table| binder.relation_name(&table.name).ok())
             .filter(|name| catalog.table(name).is_some() || catalog.fragment(name).is_some())
             .try_for_each(|name| check_privileges(catalog, role, &name, Privileges::TRUNCATE)),
         _ => Ok(()),
@@ -58,10 +63,15 @@ pub(crate) fn check_before_binding(statement: &Statement, context: &Authorizatio
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-pub(crate) fn check_like_clauses(create: &CreateTable, context: &AuthorizationContext, role: &str) -> Result<()> {
+pub(crate) fn check_like_clauses(
+    create: &CreateTable,
+    context: &AuthorizationContext,
+    binder: &Binder<'_>,
+) -> Result<()> {
+    let role = &*binder.identity.current_user;
     create.elements.iter().try_for_each(|element| match element {
         TableElement::Like { table, .. } => {
-            relation_name(table).map_or(Ok(()), |name| check_relation(context, role, &name, Privileges::SELECT))
+            binder.relation_name(table).map_or(Ok(()), |name| check_relation(context, role, &name, Privileges::SELECT))
         }
         TableElement::Column(_) | TableElement::Constraint(_) => Ok(()),
     })
@@ -78,13 +88,13 @@ pub(crate) fn check_steps(steps: &[DdlStep], catalog: &Catalog, identity: &Ident
     }
     // A table rewrite (such as ADD PRIMARY KEY) creates a new table, but is checked as a change to the old one.
     let rewritten_table = commands(steps).find_map(|command| match command {
-        CatalogCommand::CopyAccess { relation, .. } => Some(relation.as_str()),
+        CatalogCommand::CopyAccess { relation, .. } => Some(relation),
         _ => None,
     });
     for command in commands(steps) {
         let target = match command {
-            CatalogCommand::CreateTable(new) => Some(new.name.as_str()),
-            CatalogCommand::AlterTable { table, .. } => Some(table.as_str()),
+            CatalogCommand::CreateTable(new) => Some(&new.name),
+            CatalogCommand::AlterTable { table, .. } => Some(table),
             _ => None,
         };
         if target.is_none() || target != rewritten_table {
@@ -117,7 +127,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
         {
             Ok(())
         }
-        CatalogCommand::CreateBlobs => Err(permission_denied(catalog, BLOBS_TABLE)),
+        CatalogCommand::CreateBlobs => Err(permission_denied(catalog, &BLOBS_TABLE.into())),
         CatalogCommand::CreateResponseTable => check_administrator(catalog, role, "create a system table"),
         CatalogCommand::CreateSite { .. } => check_administrator(catalog, role, "create site"),
         CatalogCommand::AlterSite { .. } => check_administrator(catalog, role, "alter site"),
@@ -198,7 +208,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
                 _ => Ok(()),
             }
         }
-        CatalogCommand::DropEndpoint { name } => check_owner(catalog, role, name),
+        CatalogCommand::DropEndpoint { name } => check_owner(catalog, role, &RelationName::public(name)),
         // The topic would be read and written with the site's credentials.
         CatalogCommand::CreateTopic { broker: Some(_), .. } if !catalog.is_superuser(role) => {
             Err(insufficient_privilege("must be superuser to create a topic on a broker"))
@@ -264,7 +274,7 @@ fn check_command(command: &CatalogCommand, catalog: &Catalog, role: &str) -> Res
 
 /// Checks that `role` may grant the privileges as the grantor that `grant` records.
 fn check_grantor(grant: &Grant, catalog: &Catalog, role: &str) -> Result<()> {
-    let object = match grant.relation.as_deref() {
+    let object = match grant.relation.as_ref() {
         None => Securable::Schema,
         Some(name) => match catalog.secured_relation(name) {
             Some(id) => Securable::Relation(id),
@@ -275,7 +285,7 @@ fn check_grantor(grant: &Grant, catalog: &Catalog, role: &str) -> Result<()> {
     if grantor == grant.grantor && grantable.contains(grant.privileges) {
         return Ok(());
     }
-    Err(match grant.relation.as_deref() {
+    Err(match grant.relation.as_ref() {
         Some(name) => permission_denied(catalog, name),
         None => insufficient_privilege("permission denied for schema public"),
     })
@@ -310,7 +320,7 @@ fn check_schema_create(catalog: &Catalog, role: &str) -> Result<()> {
         .hint(format!("A superuser can run GRANT CREATE ON SCHEMA public TO {}.", quote_identifier(role))))
 }
 
-fn check_privileges(catalog: &Catalog, role: &str, relation: &str, required: Privileges) -> Result<()> {
+fn check_privileges(catalog: &Catalog, role: &str, relation: &RelationName, required: Privileges) -> Result<()> {
     match catalog.secured_relation(relation) {
         Some(id) if !catalog.privileges_of(role, Securable::Relation(id)).contains(required) => {
             Err(permission_denied(catalog, relation))
@@ -320,7 +330,7 @@ fn check_privileges(catalog: &Catalog, role: &str, relation: &str, required: Pri
 }
 
 /// Checks that `role` has the privileges of the relation's owner. An index or fragment has the owner of its table.
-fn check_owner(catalog: &Catalog, role: &str, relation: &str) -> Result<()> {
+fn check_owner(catalog: &Catalog, role: &str, relation: &RelationName) -> Result<()> {
     match catalog.secured_relation(relation) {
         Some(id) if !catalog.has_privileges_of_role(role, catalog.owner_of(id)) => {
             Err(insufficient_privilege(format!("must be owner of {} {relation}", relation_kind(catalog, relation)))
@@ -340,12 +350,12 @@ fn check_consumer_owner(catalog: &Catalog, role: &str, name: &str) -> Result<()>
     }
 }
 
-fn owned_sequences<'c>(catalog: &'c Catalog, table: &str) -> impl Iterator<Item = &'c str> {
+fn owned_sequences<'c>(catalog: &'c Catalog, table: &RelationName) -> impl Iterator<Item = &'c RelationName> {
     let table = match catalog.names.get(table) {
         Some(NamedObject::Table(id)) => Some(*id),
         _ => None,
     };
     let is_owned_by_table =
         move |s: &&std::sync::Arc<atoll_model::Sequence>| s.owned_by.is_some_and(|(t, _)| Some(t) == table);
-    catalog.sequences.values().filter(is_owned_by_table).map(|s| s.name.as_str())
+    catalog.sequences.values().filter(is_owned_by_table).map(|s| &s.name)
 }

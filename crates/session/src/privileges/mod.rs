@@ -19,7 +19,7 @@ mod roles;
 pub(crate) use definitions::{check_before_binding, check_like_clauses, check_steps};
 pub(crate) use relations::{check_accesses, check_lock, check_relation, check_sequence_access};
 
-use atoll_model::{Catalog, Error, ErrorKind, NamedObject, Privileges, RelationId, Result, Securable};
+use atoll_model::{Catalog, Error, ErrorKind, NamedObject, Privileges, RelationId, RelationName, Result, Securable};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -112,7 +112,7 @@ impl PrivilegeCheckCache {
 }
 
 /// Returns PostgreSQL's name for the kind of a relation, for use in messages.
-fn relation_kind(catalog: &Catalog, relation: &str) -> &'static str {
+fn relation_kind(catalog: &Catalog, relation: &RelationName) -> &'static str {
     match catalog.names.get(relation) {
         Some(NamedObject::View(_)) => "view",
         Some(NamedObject::Sequence(_)) => "sequence",
@@ -123,7 +123,7 @@ fn relation_kind(catalog: &Catalog, relation: &str) -> &'static str {
 }
 
 /// Builds an error such as `permission denied for table t`.
-fn permission_denied(catalog: &Catalog, relation: &str) -> Error {
+fn permission_denied(catalog: &Catalog, relation: &RelationName) -> Error {
     insufficient_privilege(format!("permission denied for {} {relation}", relation_kind(catalog, relation)))
         .table(relation)
 }

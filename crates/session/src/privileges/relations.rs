@@ -4,7 +4,7 @@
 //! topic. Only the computed system tables need no privilege, because they hide what the role may not see.
 
 use super::{AuthorizationContext, permission_denied};
-use atoll_model::{Privileges, RelationId, Result, Sequence};
+use atoll_model::{Privileges, RelationId, RelationName, Result, Sequence};
 use atoll_query::schema::{Definitions, Source};
 use atoll_sql::algebra::{self, TableAccess};
 use atoll_sql::syntax::tree::TableLockMode;
@@ -32,15 +32,16 @@ pub(crate) fn check_accesses(
 }
 
 /// Returns the relation whose privileges apply to `table`, and the name to report.
-fn secured_relation(table: &algebra::Table, definitions: &Definitions) -> Result<Option<(RelationId, String)>> {
-    let with_name = |relation| (relation, table.name.to_string());
+fn secured_relation(table: &algebra::Table, definitions: &Definitions) -> Result<Option<(RelationId, RelationName)>> {
+    let name = definitions.name_of(table).unwrap_or_else(|| RelationName::public(&table.name));
+    let with_name = |relation| (relation, name.clone());
     if table.view.is_some() {
         return Ok(Some(with_name(RelationId(table.oid))));
     }
     Ok(match definitions.source(table)? {
         Source::Table(stored) | Source::Broker(stored) => Some((stored.id, stored.name.clone())),
         Source::Fragment(stored, _) => Some(with_name(stored.id)),
-        Source::Input => definitions.catalog().secured_relation(&table.name).map(with_name),
+        Source::Input => definitions.catalog().secured_relation(&name).map(with_name),
         Source::System(_) => None,
     })
 }
@@ -60,7 +61,12 @@ pub(super) fn required_privileges(access: &TableAccess) -> Privileges {
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-pub(crate) fn check_relation(context: &AuthorizationContext, role: &str, name: &str, any_of: Privileges) -> Result<()> {
+pub(crate) fn check_relation(
+    context: &AuthorizationContext,
+    role: &str,
+    name: &RelationName,
+    any_of: Privileges,
+) -> Result<()> {
     match context.snapshot.secured_relation(name) {
         Some(relation) if context.privileges_of(role, relation).intersection(any_of).is_empty() => {
             Err(permission_denied(&context.snapshot, name))
@@ -73,7 +79,12 @@ pub(crate) fn check_relation(context: &AuthorizationContext, role: &str, name: &
 ///
 /// # Errors
 /// `InsufficientPrivilege`.
-pub(crate) fn check_lock(context: &AuthorizationContext, role: &str, name: &str, mode: TableLockMode) -> Result<()> {
+pub(crate) fn check_lock(
+    context: &AuthorizationContext,
+    role: &str,
+    name: &RelationName,
+    mode: TableLockMode,
+) -> Result<()> {
     let changes = Privileges::UPDATE.union(Privileges::DELETE).union(Privileges::TRUNCATE);
     let any_of = match mode {
         TableLockMode::AccessShare => changes.union(Privileges::INSERT).union(Privileges::SELECT),

@@ -1,7 +1,7 @@
 //! Tests of the privileges that statements require.
 
 use super::*;
-use atoll_model::{BOOTSTRAP_ROLE, CatalogCommand, Grant, NewColumn, NewTable, RoleChange, SqlType, Value};
+use atoll_model::{BOOTSTRAP_ROLE, CatalogCommand, Grant, NewColumn, NewTable, RoleChange, SqlType};
 use atoll_query::access::Identity;
 use atoll_query::row::{BindOptions, RowPlan};
 use atoll_query::schema::Definitions;
@@ -10,15 +10,7 @@ use atoll_sql::syntax::tree::{Statement, TableLockMode};
 
 /// Returns a catalog with the role `ann`, the tables `t (id, n)` and `other (b)`, and four tables with a column `id`.
 fn catalog() -> Catalog {
-    let column = |name: &str| NewColumn {
-        name: name.into(),
-        ty: SqlType::Int4,
-        not_null: false,
-        default: None,
-        missing: Value::Null,
-        identity: None,
-        merge: None,
-    };
+    let column = |name: &str| NewColumn::new(name, SqlType::Int4);
     let keyed = NewTable {
         primary_key: Some((None, vec!["id".into()])),
         ..NewTable::new("t", vec![column("id"), column("n")])
@@ -122,7 +114,7 @@ fn lock_modes_require_a_matching_privilege() -> Result<()> {
             let (relation, grantees) = (Some("a".into()), vec![Some("ann".into())]);
             let grant = Grant { relation, privileges, grantees, grantor: BOOTSTRAP_ROLE.into(), grantable: false };
             let catalog = Arc::new(catalog().apply(&CatalogCommand::Grant(grant))?);
-            if check_lock(&AuthorizationContext::new(catalog.clone(), catalog), "ann", "a", mode).is_ok() {
+            if check_lock(&AuthorizationContext::new(catalog.clone(), catalog), "ann", &"a".into(), mode).is_ok() {
                 sufficient = sufficient.union(privileges);
             }
         }

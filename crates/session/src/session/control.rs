@@ -58,8 +58,8 @@ pub(super) async fn run(
         Statement::Notify { .. } => return Err(Error::unsupported("NOTIFY is not supported")),
         // These three are no-ops, with any options. The store collects old versions continuously, and every commit
         // updates the statistics and is durable.
-        Statement::Vacuum(arguments) => check_tables_exist(arguments, &block.catalog()).map(|()| "VACUUM")?,
-        Statement::Analyze(arguments) => check_tables_exist(arguments, &block.catalog()).map(|()| "ANALYZE")?,
+        Statement::Vacuum(arguments) => check_tables_exist(arguments, block, &block.catalog()).map(|()| "VACUUM")?,
+        Statement::Analyze(arguments) => check_tables_exist(arguments, block, &block.catalog()).map(|()| "ANALYZE")?,
         Statement::Checkpoint => "CHECKPOINT",
         Statement::ClusterOperation(operation) => return Box::pin(control_cluster(block, operation)).await.map(Some),
         _ => return Ok(None),
@@ -174,9 +174,15 @@ fn make_cancellable(execution: Execution, block: &TransactionBlock) -> Execution
     Execution::Batches { columns, schema, stream, tag }
 }
 
-fn check_tables_exist(arguments: &Maintenance, catalog: &Catalog) -> Result<()> {
+fn check_tables_exist(
+    arguments: &Maintenance,
+    block: &TransactionBlock,
+    catalog: &std::sync::Arc<Catalog>,
+) -> Result<()> {
+    let definitions = block.shared().definitions(catalog);
+    let binder = ddl::Binder::new(&definitions, block.identity(), "");
     arguments.tables.iter().try_for_each(|(name, _)| {
-        let name = ddl::own_name(name)?;
+        let name = binder.relation_name(name)?;
         if catalog.names.contains_key(&name) { Ok(()) } else { Err(ddl::undefined_table(&name)) }
     })
 }

@@ -3,12 +3,11 @@
 //! Invariant: SHOW CREATE is a query of a system table, so it reveals no more than that table does.
 
 use super::block::TransactionBlock;
-use crate::ddl;
 use crate::settings::{self, Settings};
 use atoll_model::{Error, Result, SqlType, Value};
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_sql::syntax::build;
-use atoll_sql::syntax::tree::{Object, ObjectKind, ObjectName, Phrase, Query};
+use atoll_sql::syntax::tree::{Object, ObjectKind, ObjectName, Phrase, QualifiedName, Query};
 
 /// Returns the result columns of SHOW. `None` stands for ALL.
 pub(super) fn columns(name: Option<&str>) -> Vec<ResultColumn> {
@@ -39,10 +38,13 @@ pub(super) fn show(block: &mut TransactionBlock, name: Option<&str>) -> Result<E
 /// Returns the query that SHOW CREATE stands for.
 pub(super) fn definition_query(object: &Object) -> Result<Query> {
     let equals = |column: &str, value: &str| build::binary(build::column(column), "=", build::string(value));
-    let named = |name| ddl::own_name(name).map(|name| equals("name", &name));
+    let named = |name: &QualifiedName| match name.qualifiers.last().filter(|schema| *schema != "public") {
+        Some(schema) => equals("name", &format!("{schema}.{}", name.name)),
+        None => equals("name", &name.name),
+    };
     let (table, filter) = match (object.kind, &object.name) {
-        (ObjectKind::MaterializedView, ObjectName::Plain(name)) => ("materialized_views", named(name)?),
-        (ObjectKind::Topic, ObjectName::Plain(name)) => ("topics", named(name)?),
+        (ObjectKind::MaterializedView, ObjectName::Plain(name)) => ("materialized_views", named(name)),
+        (ObjectKind::Topic, ObjectName::Plain(name)) => ("topics", named(name)),
         (ObjectKind::Consumer, ObjectName::Plain(name)) => ("consumers", equals("name", &name.name)),
         (_, ObjectName::Endpoint(name)) => {
             ("endpoints", build::and([equals("method", name.method.keywords()), equals("path", &name.path)]))

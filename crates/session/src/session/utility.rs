@@ -8,7 +8,7 @@ use super::cursor::Cursors;
 use super::transaction::outside_block;
 use crate::statement::StatementContext;
 use crate::{commands, ddl, privileges};
-use atoll_model::{Error, ErrorKind, Result, SYSTEM_SCHEMA, SqlType, Value};
+use atoll_model::{Error, ErrorKind, RelationName, Result, SYSTEM_SCHEMA, SqlType, Value};
 use atoll_ports::cluster::TableLock;
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_query::read::ExplainOptions;
@@ -53,7 +53,7 @@ pub(super) async fn run(
         }
         (Statement::SetConstraints { names, deferred }, _) => {
             if block.is_open_or_warn("SET CONSTRAINTS") {
-                let names = names.iter().map(ddl::own_name).collect::<Result<Vec<_>>>()?;
+                let names: Vec<String> = names.iter().map(|name| name.name.to_string()).collect();
                 cx.txn.set_constraints((!names.is_empty()).then_some(&names[..]), *deferred).await?;
             }
             done("SET CONSTRAINTS")
@@ -74,7 +74,7 @@ async fn lock_tables(cx: &StatementContext, tables: &[TableReference], mode: Tab
         TableLockMode::RowExclusive => Some(TableLock::Write),
         _ => Some(TableLock::Exclusive),
     };
-    let names = tables.iter().map(|table| catalog_name(&table.name)).collect::<Result<Vec<_>>>()?;
+    let names = tables.iter().map(|table| catalog_name(cx, &table.name)).collect::<Result<Vec<_>>>()?;
     for name in &names {
         privileges::check_lock(&cx.authorization(), &cx.identity().current_user, name, mode)?;
     }
@@ -94,10 +94,10 @@ async fn lock_tables(cx: &StatementContext, tables: &[TableReference], mode: Tab
     Ok(())
 }
 
-/// Returns the catalog's name for a table of schema `public` or `atoll`.
-fn catalog_name(name: &QualifiedName) -> Result<String> {
+/// Returns the catalog's name for a table of a user schema or of `atoll`.
+fn catalog_name(cx: &StatementContext, name: &QualifiedName) -> Result<RelationName> {
     match name.qualifiers.as_slice() {
-        [schema] if schema == "atoll" => Ok(format!("{SYSTEM_SCHEMA}{}", name.name)),
-        _ => ddl::relation_name(name),
+        [schema] if schema == "atoll" => Ok(RelationName::public(&format!("{SYSTEM_SCHEMA}{}", name.name))),
+        _ => cx.with_binder(|binder| binder.relation_name(name)),
     }
 }

@@ -13,6 +13,7 @@ pub(crate) use cancel::{cancellable, interrupted};
 pub(crate) use state::SessionState;
 pub(crate) use view::SessionView;
 
+use crate::ddl::Binder;
 use crate::privileges::{self, AuthorizationContext};
 use crate::settings::Settings;
 use crate::shared::EngineShared;
@@ -57,6 +58,11 @@ impl StatementContext {
     /// Returns the binder's view of the transaction's current catalog.
     pub(crate) fn definitions(&self) -> Arc<Definitions> {
         self.shared.definitions(&self.catalog())
+    }
+
+    /// Runs `resolve` with a binder, to resolve names as DDL does.
+    pub(crate) fn with_binder<T>(&self, resolve: impl FnOnce(&Binder<'_>) -> T) -> T {
+        resolve(&Binder::new(&self.definitions(), self.identity(), ""))
     }
 
     /// Returns the catalogs against which privileges are checked.

@@ -9,7 +9,8 @@ use crate::privileges::{self, AuthorizationContext};
 use crate::settings::{self, Settings};
 use crate::shared::EngineShared;
 use atoll_model::{
-    Consumer, Error, ErrorKind, FragmentId, Privileges, RelationId, Result, Row, Securable, Sequence, SiteId, Table,
+    Consumer, Error, ErrorKind, FragmentId, Privileges, RelationId, RelationName, Result, Row, Securable, Sequence,
+    SiteId, Table,
 };
 use atoll_ports::cluster::Transaction;
 use atoll_query::access::{AdvisoryCall, RandomGenerator, SessionAccess, StatementTotals, Totals};
@@ -162,10 +163,10 @@ impl SessionAccess for SessionView {
         Box::pin(async move {
             let catalog = self.txn.catalog();
             let table = catalog
-                .table(name)
+                .table(RelationName::public(name))
                 .ok_or_else(|| Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")))?;
             // The result reveals whether the row exists, so SELECT is required.
-            privileges::check_relation(&self.authorization_context(), self.role(), name, Privileges::SELECT)?;
+            privileges::check_relation(&self.authorization_context(), self.role(), &table.name, Privileges::SELECT)?;
             let position = locate(&*self.txn, table, key, &self.settings.identity().zone).await?;
             Ok(position.map(|position| table.fragments[position].name.clone()))
         })

@@ -15,8 +15,8 @@ use arrow_array::types::{
 };
 use arrow_array::{Array, ArrayRef};
 use atoll_model::{
-    Column, ColumnId, ErrorKind, ExactType, Fragmentation, Index, IndexId, ReadBalance, RelationId, Replication, Row,
-    SqlType, Table, UNCONSTRAINED_SCALE, Value, text,
+    Column, ColumnId, ErrorKind, ExactType, Index, IndexId, RelationId, Row, SqlType, Table, UNCONSTRAINED_SCALE,
+    Value, text,
 };
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -241,33 +241,13 @@ fn value_at(ty: &SqlType, array: &ArrayRef, position: usize) -> Value {
 }
 
 fn codec(columns: &[(u16, SqlType)], indexes: Vec<Index>) -> TableCodec {
-    let column = |(id, ty): &(u16, SqlType)| Column {
-        id: ColumnId(*id),
-        name: format!("c{id}"),
-        ty: ty.clone(),
-        not_null: false,
-        default: None,
-        missing: Value::Null,
-        generated: None,
-        hidden: false,
-    };
+    let column = |(id, ty): &(u16, SqlType)| Column::new(ColumnId(*id), format!("c{id}"), ty.clone());
     let table = Table {
-        id: RelationId(1),
-        name: "t".into(),
-        columns: columns.iter().map(column).collect(),
         next_column: columns.last().map_or(0, |(id, _)| id + 1),
         key: columns.first().map(|(id, _)| ColumnId(*id)).into_iter().collect(),
-        primary_key: None,
         next_index: indexes.len() as u16 + 1,
         indexes,
-        checks: vec![],
-        foreign_keys: vec![],
-        fragmentation: Fragmentation::None,
-        fragments: Default::default(),
-        replication: Replication::All,
-        read_balance: ReadBalance::RoundRobin,
-        on_replica_down: Default::default(),
-        repartitioning: Default::default(),
+        ..Table::new(RelationId(1), "t".into(), columns.iter().map(column).collect())
     };
     TableCodec::new(Arc::new(table)).expect("the key and the indexes should refer to existing columns")
 }
@@ -428,11 +408,8 @@ fn check_index_entries(generator: &mut Generator<'_>) {
     let columns: Vec<(u16, SqlType)> =
         (0..=generator.below(3) as u16).map(|slot| (slot, generator.sql_type())).collect();
     let index = Index {
-        id: IndexId(1),
-        name: "i".into(),
-        columns: columns.iter().map(|(slot, _)| ColumnId(*slot)).collect(),
         unique: generator.below(2) == 1,
-        constraint: false,
+        ..Index::new(IndexId(1), "i", columns.iter().map(|(slot, _)| ColumnId(*slot)).collect())
     };
     let codec = codec(&columns, vec![index]);
     let mut row: Row = columns.iter().map(|(_, ty)| generator.value(ty, true)).collect();

@@ -90,7 +90,7 @@ fn parse_column(row: &Row, flavor: Flavor) -> SiteColumn {
     // The next AUTO_INCREMENT value, or 1 if the table has none yet.
     let start = i64::try_from(column_u64(row, 12)).unwrap_or(i64::MAX).max(1);
     let sequence = is_auto_increment.then(|| NewSequence {
-        name: String::new(),
+        name: "".into(),
         start,
         increment: 1,
         min: 1,

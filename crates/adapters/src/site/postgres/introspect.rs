@@ -78,7 +78,7 @@ fn parse_column(row: &Row) -> Result<(String, SiteColumn), tokio_postgres::Error
     let sequence = match row.try_get::<_, Option<i64>>(10)? {
         None => None,
         Some(start) => Some(NewSequence {
-            name: String::new(),
+            name: "".into(),
             start,
             increment: row.try_get(11)?,
             min: row.try_get(12)?,

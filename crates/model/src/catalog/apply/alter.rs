@@ -6,11 +6,11 @@ use super::foreign_keys::is_derivation_key;
 use super::names::no_relation;
 use super::{names, words};
 use crate::catalog::{Catalog, Generated, NamedObject, NewColumn, Sequence, Table, TableChange};
-use crate::{ColumnId, Error, ErrorKind, Fragmentation, RelationId, Result};
+use crate::{ColumnId, Error, ErrorKind, Fragmentation, RelationId, RelationName, Result};
 use std::sync::Arc;
 
 impl Catalog {
-    pub(super) fn alter_table(&mut self, name: &str, change: &TableChange) -> Result<()> {
+    pub(super) fn alter_table(&mut self, name: &RelationName, change: &TableChange) -> Result<()> {
         let stored = self.table_named(name)?;
         let mut table = (*stored).clone();
         match change {
@@ -88,7 +88,7 @@ impl Catalog {
         Ok(())
     }
 
-    pub(super) fn replace_table(&mut self, name: &str, from: &str) -> Result<()> {
+    pub(super) fn replace_table(&mut self, name: &RelationName, from: &RelationName) -> Result<()> {
         let (new, old) = (self.table_named(name)?.id, self.table_named(from)?.id);
         self.transfer_sequences(name, from)?;
         // The text of a view refers to the table by name, so it is valid again once the replacement has been renamed.
@@ -96,7 +96,7 @@ impl Catalog {
         let readers: Vec<_> = self.views.values().filter(|view| view.depends_on.contains(&old)).cloned().collect();
         self.views.retain(|_, view| !view.depends_on.contains(&old));
         self.drop_table(from, false)?;
-        self.alter_table(name, &TableChange::Rename(from.to_owned()))?;
+        self.alter_table(name, &TableChange::Rename(from.to_string()))?;
         for view in readers {
             let mut view = (*view).clone();
             view.depends_on.retain(|id| *id != old);
@@ -107,7 +107,7 @@ impl Catalog {
     }
 
     /// Transfers the sequences owned by table `from` to its replacement `name`, matching columns by name.
-    fn transfer_sequences(&mut self, name: &str, from: &str) -> Result<()> {
+    fn transfer_sequences(&mut self, name: &RelationName, from: &RelationName) -> Result<()> {
         let (mut table, from) = ((*self.table_named(name)?).clone(), self.table_named(from)?);
         let owned = self.sequences.values().filter(|s| s.owned_by.is_some_and(|(owner, _)| owner == from.id));
         for sequence in owned.cloned().collect::<Vec<_>>() {
@@ -171,7 +171,7 @@ impl Catalog {
             }
         }
         for index in table.indexes.extract_if(.., |i| i.columns.contains(&id)) {
-            self.names.remove(&index.name);
+            self.names.remove(&table.name.sibling(&index.name));
         }
         table
             .foreign_keys
@@ -290,7 +290,7 @@ impl Catalog {
 
     fn rename_table(&mut self, table: &mut Table, to: &str) -> Result<()> {
         names::check(to)?;
-        self.check_name_unused(to)?;
+        self.check_name_unused(&table.name.sibling(to))?;
         if let Some(view) = self.views.values().find(|v| v.depends_on.contains(&table.id)) {
             return Err(Error::unsupported(format!(
                 "cannot rename table \"{}\" because view \"{}\" reads it",
@@ -300,8 +300,8 @@ impl Catalog {
         }
         self.check_no_statement_reads(table, None, &format!("table \"{}\"", table.name))?;
         self.names.remove(&table.name);
-        self.names.insert(to.into(), NamedObject::Table(table.id));
-        table.name = to.into();
+        self.names.insert(table.name.sibling(to), NamedObject::Table(table.id));
+        table.name = table.name.sibling(to);
         Ok(())
     }
 

@@ -20,7 +20,7 @@ impl Catalog {
         ];
         self.create_table(&NewTable {
             fragments: Some(1),
-            ..NewTable::system_table(BLOBS_TABLE.to_owned(), columns, &["id"])
+            ..NewTable::system_table(BLOBS_TABLE.into(), columns, &["id"])
         })
     }
 }

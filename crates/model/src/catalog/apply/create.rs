@@ -5,7 +5,9 @@ use crate::catalog::{
     Allocation, Catalog, Check, Column, Generated, Index, NamedObject, NewColumn, NewIndex, NewTable, ROW_ID_COLUMN,
     Table,
 };
-use crate::{ColumnId, Error, ErrorKind, ExactType, Fragmentation, IndexId, RelationId, Result, SqlType, Value};
+use crate::{
+    ColumnId, Error, ErrorKind, ExactType, Fragmentation, IndexId, RelationId, RelationName, Result, SqlType, Value,
+};
 use std::sync::Arc;
 
 impl Catalog {
@@ -101,7 +103,7 @@ impl Catalog {
                 }
                 let mut sequence = sequence.clone();
                 if self.names.contains_key(&sequence.name) {
-                    sequence.name = self.choose_name(&table.name, &new.name, "seq");
+                    sequence.name = table.name.sibling(&self.choose_name(&table.name, &new.name, "seq"));
                 }
                 let sequence = self.create_sequence(&sequence, Some((table.id, id)))?;
                 Some(if *always { Generated::Always(sequence) } else { Generated::ByDefault(sequence) })
@@ -160,13 +162,13 @@ impl Catalog {
     /// Registers the name of an index, which must not be used by any other relation.
     fn register_index_name(&mut self, table: &Table, name: &str) -> Result<()> {
         names::check(name)?;
-        self.check_name_unused(name)?;
-        self.names.insert(name.into(), NamedObject::Index(table.id));
+        self.check_name_unused(&table.name.sibling(name))?;
+        self.names.insert(table.name.sibling(name), NamedObject::Index(table.id));
         Ok(())
     }
 
     /// CREATE INDEX
-    pub(super) fn create_index(&mut self, table: &str, index: &NewIndex) -> Result<()> {
+    pub(super) fn create_index(&mut self, table: &RelationName, index: &NewIndex) -> Result<()> {
         let mut table = (*self.table_named(table)?).clone();
         self.add_index(&mut table, index)?;
         self.tables.insert(table.id, Arc::new(table));
@@ -217,7 +219,7 @@ pub(super) fn add_check(table: &mut Table, name: &str, expression: &str) -> Resu
     if table.has_constraint(name) {
         return Err(duplicate_constraint_error(table, name));
     }
-    table.checks.push(Check { name: name.into(), expression: expression.into() });
+    table.checks.push(Check::new(name, expression));
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Finds, drops and reports the objects that depend on a relation.
 
 use crate::catalog::{Catalog, Consumer, Endpoint, NamedObject, View};
-use crate::{Error, ErrorKind, RelationId, Result};
+use crate::{Error, ErrorKind, RelationId, RelationName, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(super) enum StoredStatement {
     Endpoint(Arc<Endpoint>),
     Consumer(Arc<Consumer>),
     /// The name and query of a materialized view.
-    Materialized(String, String),
+    Materialized(RelationName, String),
 }
 
 impl StoredStatement {
@@ -114,7 +114,7 @@ impl Catalog {
     }
 
     /// DROP VIEW
-    pub(super) fn drop_view(&mut self, name: &str, cascade: bool) -> Result<()> {
+    pub(super) fn drop_view(&mut self, name: &RelationName, cascade: bool) -> Result<()> {
         let view = match self.names.get(name) {
             Some(NamedObject::View(id)) => self.views.get(id).cloned(),
             Some(_) => return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a view"))),

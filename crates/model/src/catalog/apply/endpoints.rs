@@ -4,7 +4,7 @@ use super::limits;
 use crate::catalog::{
     Catalog, Endpoint, EndpointDefinition, NamedObject, NewColumn, NewIndex, NewTable, RESPONSES_TABLE, SYSTEM_SCHEMA,
 };
-use crate::{Error, ErrorKind, RelationId, Result, SqlType};
+use crate::{Error, ErrorKind, RelationId, RelationName, Result, SqlType};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -12,11 +12,11 @@ impl Catalog {
     pub(super) fn create_endpoint(
         &mut self,
         definition: &EndpointDefinition,
-        depends_on: &[String],
+        depends_on: &[RelationName],
         replace: bool,
     ) -> Result<()> {
         definition.check()?;
-        let name = definition.name();
+        let name = RelationName::public(&definition.name());
         if let Some(other) = self.conflicting_endpoint(definition) {
             let other = other.definition.name();
             return Err(Error::new(
@@ -51,7 +51,7 @@ impl Catalog {
 
     pub(super) fn remove_endpoint(&mut self, endpoint: &Endpoint) {
         self.endpoints.remove(&endpoint.id);
-        self.names.remove(&endpoint.definition.name());
+        self.names.remove(&RelationName::public(&endpoint.definition.name()));
     }
 
     /// Creates the table that stores the responses to requests with an `Idempotency-Key`, unless it exists.
@@ -64,15 +64,13 @@ impl Catalog {
         let texts = key.into_iter().chain(["request", "answer"]).map(|name| (name, SqlType::Text));
         let mut columns: Vec<NewColumn> = texts.map(column).collect();
         columns.push(column(("answered_at", SqlType::TimestampTz(None))));
-        let mut response_table = NewTable::system_table(RESPONSES_TABLE.to_owned(), columns, &key);
+        let mut response_table = NewTable::system_table(RESPONSES_TABLE.into(), columns, &key);
         response_table.fragments = Some(1);
         self.create_table(&response_table)?;
         let index = NewIndex {
             name: Some(format!("{SYSTEM_SCHEMA}index_answers")),
-            columns: vec!["answered_at".to_owned()],
-            unique: false,
-            constraint: false,
+            ..NewIndex::new(vec!["answered_at".to_owned()])
         };
-        self.create_index(RESPONSES_TABLE, &index)
+        self.create_index(&RESPONSES_TABLE.into(), &index)
     }
 }

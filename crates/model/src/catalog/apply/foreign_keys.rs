@@ -5,7 +5,7 @@
 
 use super::create::duplicate_constraint_error;
 use super::{limits, names};
-use crate::catalog::{Catalog, Deferral, ForeignKey, NewForeignKey, NewIndex, ReferentialAction, Table};
+use crate::catalog::{Catalog, ForeignKey, NewForeignKey, NewIndex, ReferentialAction, Table};
 use crate::{ColumnId, Error, ErrorKind, Fragmentation, RelationId, Result, SqlType};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -186,7 +186,7 @@ impl Catalog {
         };
         let child_column = table.column_names(&[column]).concat();
         if table.key.first() != Some(&column) && !table.indexes.iter().any(|i| i.columns.first() == Some(&column)) {
-            let index = NewIndex { name: None, columns: vec![child_column.clone()], unique: false, constraint: false };
+            let index = NewIndex::new(vec![child_column.clone()]);
             self.add_index(table, &index)?;
         }
         let declared =
@@ -196,13 +196,8 @@ impl Catalog {
         }
         let Some(stored) = self.tables.get(&parent) else { return Ok(()) };
         let key = NewForeignKey {
-            name: None,
-            columns: vec![child_column],
-            parent: stored.name.clone(),
             parent_columns: stored.column_names(&[parent_column]).into_iter().map(String::from).collect(),
-            on_delete: ReferentialAction::NoAction,
-            on_update: ReferentialAction::NoAction,
-            deferral: Deferral::Never,
+            ..NewForeignKey::new(vec![child_column], stored.name.clone())
         };
         let key = self.bind_foreign_key(table, &key)?;
         table.foreign_keys.push(key);

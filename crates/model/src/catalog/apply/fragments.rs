@@ -11,8 +11,8 @@ use super::create::{check_indexable, derived_column_type, value_has_type};
 use super::{limits, names};
 use crate::catalog::{Allocation, Catalog, Fragment, NamedObject, NewFragment, NewFragmentation, NewTable, Table};
 use crate::{
-    ColumnId, Error, ErrorKind, FragmentBounds, FragmentId, Fragmentation, RangeBound, RelationId, Result, SiteId,
-    Value, compare_bounds,
+    ColumnId, Error, ErrorKind, FragmentBounds, FragmentId, Fragmentation, RangeBound, RelationId, RelationName,
+    Result, SiteId, Value, compare_bounds,
 };
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -58,7 +58,7 @@ impl Catalog {
                     self.resolve_adoption(table, new.adopted.as_deref(), &sites, !new.foreign_keys.is_empty())?;
                 let fragment = Fragment {
                     id: FragmentId(self.fresh_id()?),
-                    name: table.name.clone(),
+                    name: table.name.to_string(),
                     bounds: FragmentBounds::All,
                     replicas: sites,
                     adopted,
@@ -130,8 +130,8 @@ impl Catalog {
         Ok(())
     }
 
-    fn derive(&mut self, table: &mut Table, new: &NewTable, parent: &str, column: &str) -> Result<()> {
-        if parent == table.name {
+    fn derive(&mut self, table: &mut Table, new: &NewTable, parent: &RelationName, column: &str) -> Result<()> {
+        if *parent == table.name {
             return Err(Error::new(ErrorKind::InvalidTableDefinition, "a table cannot be derived from itself"));
         }
         if !new.sites.is_empty() || new.replicas != 1 {
@@ -191,7 +191,7 @@ impl Catalog {
     }
 
     /// CREATE TABLE … PARTITION OF
-    pub(super) fn create_fragment(&mut self, table: &str, new: &NewFragment) -> Result<()> {
+    pub(super) fn create_fragment(&mut self, table: &RelationName, new: &NewFragment) -> Result<()> {
         names::check(&new.name)?;
         let mut table = (*self.table_named(table)?).clone();
         if matches!(table.fragmentation, Fragmentation::None | Fragmentation::Derived { .. }) {
@@ -203,7 +203,7 @@ impl Catalog {
                 _ => error,
             });
         }
-        self.check_name_unused(&new.name)?;
+        self.check_name_unused(&table.name.sibling(&new.name))?;
         limits::check("fragments in a table", table.fragments.len(), limits::MAX_FRAGMENTS)?;
         check_bounds(&table, &new.name, &new.bounds)?;
         let replicas = if new.sites.is_empty() {
@@ -226,7 +226,7 @@ impl Catalog {
             stale_replicas: Default::default(),
             lost: false,
         };
-        self.names.insert(new.name.clone(), NamedObject::Fragment(table.id));
+        self.names.insert(table.name.sibling(&new.name), NamedObject::Fragment(table.id));
         table.fragments.push(fragment.clone());
         let id = table.id;
         self.tables.insert(id, Arc::new(table));
@@ -235,7 +235,7 @@ impl Catalog {
 
     /// Adds a fragment that corresponds to the new `fragment` to each table derived from `parent`, recursively.
     fn add_derived_fragments(&mut self, parent: RelationId, fragment: &Fragment) -> Result<()> {
-        let parent_name = self.tables.get(&parent).map(|t| t.name.clone()).unwrap_or_default();
+        let parent_name = self.tables.get(&parent).map(|t| t.name.to_string()).unwrap_or_default();
         for child in self.derived_from(parent) {
             let mut table = (*child).clone();
             let Fragmentation::Derived { direct, .. } = table.fragmentation else { continue };
@@ -257,7 +257,7 @@ impl Catalog {
     }
 
     /// Drops a declared fragment (`DROP TABLE` on a partition).
-    pub(super) fn drop_fragment(&mut self, name: &str) -> Result<()> {
+    pub(super) fn drop_fragment(&mut self, name: &RelationName) -> Result<()> {
         let Some((table, position)) = self.fragment(name) else {
             return Err(Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist")));
         };

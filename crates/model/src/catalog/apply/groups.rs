@@ -30,7 +30,7 @@ impl Catalog {
             | CatalogCommand::CreateTopic { table, .. }
             | CatalogCommand::CreateMaterialized { table, .. } => allocator.allocate_table(table)?,
             CatalogCommand::CreateFragment { table, fragment } => {
-                let is_quorum = self.table(table).is_some_and(|table| table.replication == Replication::Quorum);
+                let is_quorum = self.table(&*table).is_some_and(|table| table.replication == Replication::Quorum);
                 let sites = self.sites_named(&fragment.sites)?;
                 if is_quorum && !sites.iter().all(|site| self.is_group(*site)) {
                     fragment.sites = vec![allocator.find_or_create(&sites, &BTreeMap::new())?];

@@ -7,7 +7,7 @@
 
 use super::replica_moves::{mark_stale, prerequisite_error, promote};
 use crate::catalog::{Catalog, CatalogCommand, Fragment, Table};
-use crate::{CatalogVersion, Error, ErrorKind, Fragmentation, RelationId, Result, SiteId};
+use crate::{CatalogVersion, Error, ErrorKind, Fragmentation, RelationId, RelationName, Result, SiteId};
 use std::sync::Arc;
 
 impl Table {
@@ -76,7 +76,7 @@ impl Catalog {
         Ok(())
     }
 
-    pub(super) fn rebuild_replica(&mut self, table: &str, fragment: &str, site: &str) -> Result<()> {
+    pub(super) fn rebuild_replica(&mut self, table: &RelationName, fragment: &str, site: &str) -> Result<()> {
         let (definition, position) = self.fragment_named(Some(table), fragment)?;
         let (id, damaged_site, since) = (definition.id, self.site_named(site)?, self.next_version());
         definition.check_may_rebuild(&definition.fragments[position], damaged_site, site)?;
@@ -86,7 +86,7 @@ impl Catalog {
         })
     }
 
-    pub(super) fn accept_loss(&mut self, table: &str, fragment: &str, site: &str) -> Result<()> {
+    pub(super) fn accept_loss(&mut self, table: &RelationName, fragment: &str, site: &str) -> Result<()> {
         let (definition, position) = self.fragment_named(Some(table), fragment)?;
         let (id, chosen_site, since) = (definition.id, self.site_named(site)?, self.next_version());
         if !self.co_located_tables(id).iter().any(|table| table.fragments[position].lost) {

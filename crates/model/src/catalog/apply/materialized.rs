@@ -1,7 +1,7 @@
 //! CREATE and REFRESH MATERIALIZED VIEW.
 
 use crate::catalog::{Catalog, MaterializedView, NewTable, RefreshSettings};
-use crate::{Error, ErrorKind, RelationId, Result};
+use crate::{Error, ErrorKind, RelationId, RelationName, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ impl Catalog {
         &mut self,
         new: &NewTable,
         query: &str,
-        depends_on: &[String],
+        depends_on: &[RelationName],
         refresh: Option<u64>,
         as_of: Option<i64>,
         settings: Option<RefreshSettings>,
@@ -26,7 +26,7 @@ impl Catalog {
     }
 
     /// Truncates a materialized view. The caller must insert the current query result in the same transaction.
-    pub(super) fn refresh(&mut self, name: &str, as_of: Option<i64>) -> Result<()> {
+    pub(super) fn refresh(&mut self, name: &RelationName, as_of: Option<i64>) -> Result<()> {
         let id = self.materialized_named(name)?;
         let last = self.materialized.get(&id).and_then(|view| view.as_of);
         if as_of.is_some() && as_of < last {
@@ -42,7 +42,7 @@ impl Catalog {
         Ok(())
     }
 
-    pub(super) fn set_refresh(&mut self, name: &str, refresh: Option<u64>) -> Result<()> {
+    pub(super) fn set_refresh(&mut self, name: &RelationName, refresh: Option<u64>) -> Result<()> {
         let id = self.materialized_named(name)?;
         if let Some(view) = self.materialized.get_mut(&id) {
             Arc::make_mut(view).refresh = refresh;
@@ -50,7 +50,7 @@ impl Catalog {
         Ok(())
     }
 
-    fn materialized_named(&self, name: &str) -> Result<RelationId> {
+    fn materialized_named(&self, name: &RelationName) -> Result<RelationId> {
         let id = self.table_named(name)?.id;
         if self.materialized.contains_key(&id) {
             return Ok(id);

@@ -1,7 +1,7 @@
 //! Name resolution and ID allocation. All relations share one namespace, and all objects share one ID space.
 
 use crate::catalog::{Catalog, NamedObject, Table};
-use crate::{ColumnId, Error, ErrorKind, Result, SiteId};
+use crate::{ColumnId, Error, ErrorKind, RelationName, Result, SiteId};
 use std::sync::Arc;
 
 /// The maximum length of an identifier in bytes, as in PostgreSQL (`NAMEDATALEN - 1`).
@@ -92,11 +92,11 @@ impl Catalog {
     }
 
     /// Checks that no relation has this name.
-    pub(super) fn check_name_unused(&self, name: &str) -> Result<()> {
+    pub(super) fn check_name_unused(&self, name: &RelationName) -> Result<()> {
         if self.names.contains_key(name) { Err(duplicate_relation(name)) } else { Ok(()) }
     }
 
-    pub(super) fn table_named(&self, name: &str) -> Result<Arc<Table>> {
+    pub(super) fn table_named(&self, name: &RelationName) -> Result<Arc<Table>> {
         match self.names.get(name) {
             Some(NamedObject::Table(id)) => self.tables.get(id).cloned().ok_or_else(|| no_relation(name)),
             Some(NamedObject::Fragment(_)) => {
@@ -123,8 +123,8 @@ impl Catalog {
     }
 
     /// Returns an unused relation name of the form `<first>_<second>_<label>`.
-    pub(super) fn choose_name(&self, first: &str, second: &str, label: &str) -> String {
-        choose(first, second, label, |name| self.names.contains_key(name))
+    pub(super) fn choose_name(&self, first: &RelationName, second: &str, label: &str) -> String {
+        choose(first, second, label, |name| self.names.contains_key(&first.sibling(name)))
     }
 }
 

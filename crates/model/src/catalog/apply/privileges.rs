@@ -5,16 +5,16 @@
 
 use super::limits;
 use crate::catalog::{AccessEntry, Catalog, Grant, Privileges, Securable};
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, RelationName, Result};
 
 impl Catalog {
-    fn securable(&self, relation: Option<&str>) -> Result<Securable> {
+    fn securable(&self, relation: Option<&RelationName>) -> Result<Securable> {
         relation.map_or(Ok(Securable::Schema), |name| self.ownable_relation(name).map(Securable::Relation))
     }
 
     pub(super) fn grant(&mut self, grant: &Grant) -> Result<()> {
         self.role_named(&grant.grantor)?;
-        let object = self.securable(grant.relation.as_deref())?;
+        let object = self.securable(grant.relation.as_ref())?;
         let owner = self.owner(object).to_owned();
         let mut list = self.effective_acl(object);
         for grantee in &grant.grantees {
@@ -54,7 +54,7 @@ impl Catalog {
 
     pub(super) fn revoke(&mut self, from: &Grant, cascade: bool) -> Result<()> {
         self.role_named(&from.grantor)?;
-        let object = self.securable(from.relation.as_deref())?;
+        let object = self.securable(from.relation.as_ref())?;
         let mut list = self.effective_acl(object);
         let owner = self.owner(object).to_owned();
         for grantee in &from.grantees {

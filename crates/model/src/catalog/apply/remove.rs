@@ -2,12 +2,12 @@
 
 use super::dependencies::{dependent_objects_error, format_dependents};
 use crate::catalog::{Catalog, Generated, NamedObject, Sequence, Table};
-use crate::{Error, ErrorKind, FragmentBounds, FragmentId, RelationId, Result};
+use crate::{Error, ErrorKind, FragmentBounds, FragmentId, RelationId, RelationName, Result};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Catalog {
-    pub(super) fn drop_table(&mut self, name: &str, cascade: bool) -> Result<()> {
+    pub(super) fn drop_table(&mut self, name: &RelationName, cascade: bool) -> Result<()> {
         let table = match self.names.get(name) {
             Some(NamedObject::Table(id)) => self.tables.get(id).cloned(),
             Some(NamedObject::Fragment(_)) => return self.drop_fragment(name),
@@ -58,14 +58,14 @@ impl Catalog {
     pub(super) fn remove_table_entries(&mut self, table: &Table) {
         self.names.remove(&table.name);
         if let Some(name) = &table.primary_key {
-            self.names.remove(name);
+            self.names.remove(&table.name.sibling(name));
         }
         for index in &table.indexes {
-            self.names.remove(&index.name);
+            self.names.remove(&table.name.sibling(&index.name));
         }
         for fragment in &table.fragments {
-            if self.names.get(&fragment.name) == Some(&NamedObject::Fragment(table.id)) {
-                self.names.remove(&fragment.name);
+            if self.names.get(&table.name.sibling(&fragment.name)) == Some(&NamedObject::Fragment(table.id)) {
+                self.names.remove(&table.name.sibling(&fragment.name));
             }
         }
         let owned: Vec<_> =
@@ -85,7 +85,7 @@ impl Catalog {
         self.sequences.remove(&sequence.id);
     }
 
-    pub(super) fn drop_sequence(&mut self, name: &str) -> Result<()> {
+    pub(super) fn drop_sequence(&mut self, name: &RelationName) -> Result<()> {
         let sequence = match self.names.get(name) {
             Some(NamedObject::Sequence(id)) => self.sequences.get(id).cloned(),
             Some(_) => return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not a sequence"))),
@@ -108,14 +108,14 @@ impl Catalog {
         Ok(())
     }
 
-    pub(super) fn drop_index(&mut self, name: &str) -> Result<()> {
+    pub(super) fn drop_index(&mut self, name: &RelationName) -> Result<()> {
         let table = match self.names.get(name) {
             Some(NamedObject::Index(id)) => self.tables.get(id).cloned(),
             Some(_) => return Err(Error::new(ErrorKind::WrongObjectType, format!("\"{name}\" is not an index"))),
             None => None,
         }
         .ok_or_else(|| Error::new(ErrorKind::UndefinedObject, format!("index \"{name}\" does not exist")))?;
-        let index = table.indexes.iter().find(|i| i.name == name);
+        let index = table.indexes.iter().find(|i| i.name == name.as_str());
         if index.is_none_or(|i| i.constraint) {
             return Err(Error::new(
                 ErrorKind::DependentObjects,
@@ -130,7 +130,7 @@ impl Catalog {
     pub(super) fn remove_index(&mut self, mut table: Table, name: &str, cascade: bool) -> Result<()> {
         let Some(position) = table.indexes.iter().position(|i| i.name == name) else { return Ok(()) };
         let index = table.indexes.remove(position);
-        self.names.remove(name);
+        self.names.remove(&table.name.sibling(name));
         let id = table.id;
         self.tables.insert(id, Arc::new(table));
         if !index.unique {
@@ -168,7 +168,7 @@ impl Catalog {
 
     /// Empties the tables by assigning a new ID to each of their fragments. Adopted fragments keep their IDs, so the
     /// caller must delete their rows.
-    pub(super) fn truncate(&mut self, tables: &[String], restart_identity: bool) -> Result<()> {
+    pub(super) fn truncate(&mut self, tables: &[RelationName], restart_identity: bool) -> Result<()> {
         let mut truncated = vec![];
         for name in tables {
             let table = self.table_named(name)?;

@@ -6,7 +6,7 @@
 use super::limits;
 use super::repartition_plan::{RepartitionPlan, prerequisite_error};
 use crate::catalog::{Catalog, Fragment, NamedObject, Repartition, RepartitionStep, Table};
-use crate::{Error, FragmentBounds, FragmentId, Fragmentation, RelationId, Result, SYSTEM_SCHEMA};
+use crate::{Error, FragmentBounds, FragmentId, Fragmentation, RelationId, RelationName, Result, SYSTEM_SCHEMA};
 use std::sync::Arc;
 
 impl Catalog {
@@ -34,7 +34,7 @@ impl Catalog {
             .any(|t| t.repartitioning.auto || t.repartitioning.in_progress.is_some() || t.fragments.are_salted())
     }
 
-    pub(super) fn apply_repartition_step(&mut self, table: &str, step: &RepartitionStep) -> Result<()> {
+    pub(super) fn apply_repartition_step(&mut self, table: &RelationName, step: &RepartitionStep) -> Result<()> {
         let named_table = self.table_named(table)?;
         let root = self.root_of(&named_table).clone();
         match (step, &root.repartitioning.in_progress) {
@@ -127,11 +127,11 @@ impl Catalog {
         };
         if self.is_declared_fragment(&old, &old.fragments[first].name) {
             for source in old.fragments.partitions().filter(|f| sources.contains(&f.id)) {
-                self.names.remove(&source.name);
+                self.names.remove(&old.name.sibling(&source.name));
             }
             for target in targets.partitions() {
-                self.check_name_unused(&target.name)?;
-                self.names.insert(target.name.clone(), NamedObject::Fragment(id));
+                self.check_name_unused(&old.name.sibling(&target.name))?;
+                self.names.insert(old.name.sibling(&target.name), NamedObject::Fragment(id));
             }
         }
         table.fragments[first] = targets[0].clone();

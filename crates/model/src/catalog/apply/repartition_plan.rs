@@ -102,7 +102,7 @@ impl Catalog {
 
     /// Returns true if `fragment` was declared with `PARTITION OF` and therefore has its own relation name.
     pub(super) fn is_declared_fragment(&self, table: &Table, fragment: &str) -> bool {
-        self.fragment(fragment).is_some_and(|(owner, _)| owner.id == table.id)
+        self.fragment(table.name.sibling(fragment)).is_some_and(|(owner, _)| owner.id == table.id)
     }
 
     fn salt(&self, table: &Table, key: &[Value], buckets: u32) -> Result<TargetLayout> {
@@ -154,7 +154,8 @@ impl Catalog {
         };
         loop {
             let name = names::choose(&table.name, "", &format!("{prefix}{number}"), |_| false);
-            if !self.names.contains_key(&name) && !is_kept_name(&name) && !siblings.contains(&name) {
+            if !self.names.contains_key(&table.name.sibling(&name)) && !is_kept_name(&name) && !siblings.contains(&name)
+            {
                 return name;
             }
             number = number.wrapping_add(1);

@@ -9,7 +9,7 @@
 //!   rows.
 
 use crate::catalog::{Catalog, Fragment, OnReplicaDown, PendingReplica, Table};
-use crate::{CatalogVersion, Error, ErrorKind, Fragmentation, RelationId, Result, SiteId};
+use crate::{CatalogVersion, Error, ErrorKind, Fragmentation, RelationId, RelationName, Result, SiteId};
 use std::sync::Arc;
 
 impl Catalog {
@@ -34,13 +34,13 @@ impl Catalog {
     /// # Errors
     /// `UndefinedTable` if there is no such fragment. `InvalidParameterValue` if several tables have a fragment with
     /// this name.
-    pub fn fragment_named(&self, table: Option<&str>, fragment: &str) -> Result<(&Arc<Table>, usize)> {
+    pub fn fragment_named(&self, table: Option<&RelationName>, fragment: &str) -> Result<(&Arc<Table>, usize)> {
         if table.is_none()
-            && let Some(matches) = self.fragment(fragment)
+            && let Some(matches) = self.fragment(RelationName::public(fragment))
         {
             return Ok(matches);
         }
-        let is_candidate = |t: &Arc<Table>| table.is_none_or(|name| t.name == name);
+        let is_candidate = |t: &Arc<Table>| table.is_none_or(|name| t.name == *name);
         let position_in = |t: &Table| t.fragments.iter().position(|f| f.name == fragment);
         let mut matches = self.tables.values().filter(|t| is_candidate(t)).filter_map(|t| Some((t, position_in(t)?)));
         match (matches.next(), matches.next()) {
@@ -51,7 +51,11 @@ impl Catalog {
             )
             .hint("Specify the table with FRAGMENT f OF t.")),
             (None, _) => {
-                match self.tables.values().find(|t| is_candidate(t) && t.name == fragment && t.fragments.len() == 1) {
+                match self
+                    .tables
+                    .values()
+                    .find(|t| is_candidate(t) && t.name.as_str() == fragment && t.fragments.len() == 1)
+                {
                     Some(unfragmented) => Ok((unfragmented, 0)),
                     None => {
                         Err(Error::new(ErrorKind::UndefinedTable, format!("fragment \"{fragment}\" does not exist"))
@@ -79,7 +83,13 @@ impl Catalog {
         Ok(())
     }
 
-    pub(super) fn begin_move(&mut self, table: &str, fragment: &str, from: Option<&str>, to: &str) -> Result<()> {
+    pub(super) fn begin_move(
+        &mut self,
+        table: &RelationName,
+        fragment: &str,
+        from: Option<&str>,
+        to: &str,
+    ) -> Result<()> {
         let (table, position) = self.fragment_named(Some(table), fragment)?;
         let (id, moved) = (table.id, &table.fragments[position]);
         let target = self.site_named(to)?;
@@ -120,7 +130,7 @@ impl Catalog {
         })
     }
 
-    pub(super) fn cancel_move(&mut self, table: &str, fragment: &str) -> Result<()> {
+    pub(super) fn cancel_move(&mut self, table: &RelationName, fragment: &str) -> Result<()> {
         let (table, position) = self.fragment_named(Some(table), fragment)?;
         let (id, moved) = (table.id, &table.fragments[position]);
         if table.repartition_of(position).is_some() {
@@ -138,7 +148,7 @@ impl Catalog {
         })
     }
 
-    pub(super) fn promote_replica(&mut self, table: &str, fragment: &str, site: &str) -> Result<()> {
+    pub(super) fn promote_replica(&mut self, table: &RelationName, fragment: &str, site: &str) -> Result<()> {
         let (table, position) = self.fragment_named(Some(table), fragment)?;
         let (id, site) = (table.id, self.site_named(site)?);
         self.update_co_located_fragments(id, position, |fragment| promote(fragment, site))

@@ -7,13 +7,13 @@
 
 use super::names::no_relation;
 use crate::catalog::{Catalog, Column, Generated, NamedObject, Sequence};
-use crate::{RelationId, Result};
+use crate::{RelationId, RelationName, Result};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Catalog {
     /// ALTER SEQUENCE … RESTART
-    pub(super) fn restart_sequence(&mut self, name: &str) -> Result<()> {
+    pub(super) fn restart_sequence(&mut self, name: &RelationName) -> Result<()> {
         let sequence = self.sequence(name).cloned().ok_or_else(|| no_relation(name))?;
         self.renumber_sequence(&sequence)
     }

@@ -8,7 +8,7 @@
 
 use super::{limits, names};
 use crate::catalog::{BOOTSTRAP_ROLE, Catalog, Membership, Role, RoleChange, Securable};
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, RelationName, Result};
 use std::sync::Arc;
 
 impl Catalog {
@@ -141,7 +141,7 @@ impl Catalog {
         Ok(())
     }
 
-    pub(super) fn set_owner(&mut self, relation: &str, owner: &str) -> Result<()> {
+    pub(super) fn set_owner(&mut self, relation: &RelationName, owner: &str) -> Result<()> {
         self.role_named(owner)?;
         let id = self.ownable_relation(relation)?;
         if self.owner_of(id) == owner {
@@ -176,7 +176,7 @@ impl Catalog {
     }
 
     /// Looks up a table, view, sequence or endpoint by name. Only these have their own owner and privileges.
-    pub(super) fn ownable_relation(&self, name: &str) -> Result<crate::RelationId> {
+    pub(super) fn ownable_relation(&self, name: &RelationName) -> Result<crate::RelationId> {
         use crate::catalog::NamedObject as Named;
         match self.names.get(name) {
             Some(Named::Table(id) | Named::View(id) | Named::Sequence(id) | Named::Endpoint(id)) => Ok(*id),
@@ -189,7 +189,7 @@ impl Catalog {
         }
     }
 
-    pub(super) fn copy_access(&mut self, relation: &str, from: &str) -> Result<()> {
+    pub(super) fn copy_access(&mut self, relation: &RelationName, from: &RelationName) -> Result<()> {
         let (id, from) = (self.ownable_relation(relation)?, self.ownable_relation(from)?);
         match self.access.owners.get(&from).cloned() {
             Some(owner) => self.access.owners.insert(id, owner),

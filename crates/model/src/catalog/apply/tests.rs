@@ -61,7 +61,7 @@ impl Script {
     }
 
     fn table(&self, name: &str) -> &Table {
-        self.catalog.table(name).unwrap_or_else(|| panic!("table {name}"))
+        self.catalog.table(RelationName::public(name)).unwrap_or_else(|| panic!("table {name}"))
     }
 
     /// Formats each fragment as `name [bounds] @ sites`.
@@ -90,10 +90,11 @@ impl Script {
     fn assert_consistent(&self) {
         let mut names: Vec<String> = vec![];
         for t in self.catalog.tables.values() {
-            names.push(t.name.clone());
+            names.push(t.name.to_string());
             names.extend(t.primary_key.clone());
             names.extend(t.indexes.iter().map(|i| i.name.clone()));
-            let declared = |f: &&Fragment| self.catalog.fragment(&f.name).is_some_and(|(o, _)| o.id == t.id);
+            let declared =
+                |f: &&Fragment| self.catalog.fragment(t.name.sibling(&f.name)).is_some_and(|(o, _)| o.id == t.id);
             names.extend(t.fragments.iter().filter(declared).map(|f| f.name.clone()));
             for key in &t.foreign_keys {
                 assert!(self.catalog.tables.contains_key(&key.parent), "{}", key.name);
@@ -104,10 +105,10 @@ impl Script {
                 assert_eq!(sites(t), sites(parent), "{} must be co-located with {}", t.name, parent.name);
             }
         }
-        names.extend(self.catalog.views.values().map(|v| v.name.clone()));
-        names.extend(self.catalog.sequences.values().map(|s| s.name.clone()));
+        names.extend(self.catalog.views.values().map(|v| v.name.to_string()));
+        names.extend(self.catalog.sequences.values().map(|s| s.name.to_string()));
         names.sort();
-        assert_eq!(names, self.catalog.names.keys().cloned().collect::<Vec<_>>());
+        assert_eq!(names, self.catalog.names.keys().map(ToString::to_string).collect::<Vec<_>>());
         let ids: Vec<u32> = self.catalog.tables.values().flat_map(|t| t.fragments.iter().map(|f| f.id.0)).collect();
         assert_eq!(ids.iter().collect::<std::collections::BTreeSet<_>>().len(), ids.len());
     }
@@ -115,7 +116,7 @@ impl Script {
 
 /// Builds a table from a column list such as `id integer key, name text unique`.
 fn table(name: &str, columns: &str) -> NewTable {
-    let mut new = NewTable::new(name, vec![]);
+    let mut new = NewTable::new(RelationName::public(name), vec![]);
     let mut key = vec![];
     for column in columns.split(',') {
         let mut words = column.split_whitespace();
@@ -137,23 +138,15 @@ fn table(name: &str, columns: &str) -> NewTable {
 }
 
 fn column_of(name: &str, ty: SqlType) -> NewColumn {
-    NewColumn {
-        name: name.into(),
-        ty,
-        not_null: false,
-        default: None,
-        missing: Value::Null,
-        identity: None,
-        merge: None,
-    }
+    NewColumn::new(name, ty)
 }
 
 fn sequence(name: &str) -> NewSequence {
-    NewSequence { name: name.into(), start: 1, increment: 1, min: 1, max: 100, cycle: false }
+    NewSequence { name: RelationName::public(name), start: 1, increment: 1, min: 1, max: 100, cycle: false }
 }
 
 fn index(column: &str) -> NewIndex {
-    NewIndex { name: None, columns: vec![column.into()], unique: true, constraint: true }
+    NewIndex { unique: true, constraint: true, ..NewIndex::new(vec![column.into()]) }
 }
 
 fn with_fragmentation(mut table: NewTable, fragmentation: NewFragmentation) -> NewTable {
@@ -167,18 +160,13 @@ fn on_sites(mut table: NewTable, sites: &[&str]) -> NewTable {
 }
 
 fn derived(table: NewTable, parent: &str, column: &str) -> NewTable {
-    with_fragmentation(table, NewFragmentation::Derived { parent: parent.into(), column: column.into() })
+    with_fragmentation(table, NewFragmentation::Derived { parent: RelationName::public(parent), column: column.into() })
 }
 
 fn new_foreign_key(columns: &[&str], parent: &str, parent_columns: &[&str]) -> NewForeignKey {
     NewForeignKey {
-        name: None,
-        columns: columns.iter().map(|c| c.to_string()).collect(),
-        parent: parent.into(),
         parent_columns: parent_columns.iter().map(|c| c.to_string()).collect(),
-        on_delete: ReferentialAction::NoAction,
-        on_update: ReferentialAction::NoAction,
-        deferral: Deferral::Never,
+        ..NewForeignKey::new(columns.iter().map(|c| c.to_string()).collect(), RelationName::public(parent))
     }
 }
 
@@ -190,7 +178,7 @@ fn with_foreign_key(mut table: NewTable, key: NewForeignKey) -> NewTable {
 fn fragment(table: &str, name: &str, bounds: FragmentBounds, sites: &[&str]) -> CatalogCommand {
     let sites = sites.iter().map(|s| s.to_string()).collect();
     let fragment = NewFragment { name: name.into(), bounds, sites, adopted: None };
-    CatalogCommand::CreateFragment { table: table.into(), fragment }
+    CatalogCommand::CreateFragment { table: RelationName::public(table), fragment }
 }
 
 fn list(values: &[&str]) -> FragmentBounds {
@@ -207,19 +195,19 @@ fn hash(modulus: u32, remainder: u32) -> FragmentBounds {
 }
 
 fn drop(name: &str, cascade: bool) -> CatalogCommand {
-    CatalogCommand::DropTable { name: name.into(), cascade }
+    CatalogCommand::DropTable { name: RelationName::public(name), cascade }
 }
 
 fn alter(table: &str, change: TableChange) -> CatalogCommand {
-    CatalogCommand::AlterTable { table: table.into(), change }
+    CatalogCommand::AlterTable { table: RelationName::public(table), change }
 }
 
 fn view(name: &str, query: &str, depends_on: &[&str]) -> CatalogCommand {
     CatalogCommand::CreateView {
-        name: name.into(),
+        name: RelationName::public(name),
         columns: vec![],
         query: query.into(),
-        depends_on: depends_on.iter().map(|d| d.to_string()).collect(),
+        depends_on: depends_on.iter().map(|d| RelationName::public(d)).collect(),
         replace: false,
     }
 }
@@ -512,7 +500,7 @@ fn alter_table_updates_dependent_objects() {
 fn generates_names_like_postgresql() {
     let mut s = Script::new();
     s.create(table("t", "a integer key, b integer unique"));
-    let plain = || NewIndex { name: None, columns: vec!["a".into(), "b".into()], unique: false, constraint: false };
+    let plain = || NewIndex::new(vec!["a".into(), "b".into()]);
     for _ in 0..3 {
         s.ok(CatalogCommand::CreateIndex { table: "t".into(), index: plain() });
     }

@@ -3,7 +3,7 @@
 use super::dependencies::dependent_objects_error;
 use super::{limits, names};
 use crate::catalog::{BrokerTopic, Catalog, Consumer, ConsumerDefinition, NewTable, Table, Topic};
-use crate::{Error, ErrorKind, RelationId, Result};
+use crate::{Error, ErrorKind, RelationId, RelationName, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ impl Catalog {
         if new.auto_split { self.check_may_be_split(&*self.table_named(&new.name)?) } else { Ok(()) }
     }
 
-    pub(super) fn set_retention(&mut self, topic: &str, retention: Option<u64>) -> Result<()> {
+    pub(super) fn set_retention(&mut self, topic: &RelationName, retention: Option<u64>) -> Result<()> {
         let id = self.topic_named(topic)?.id;
         if self.broker_topic(id).is_some() {
             return Err(Error::unsupported(format!(
@@ -32,7 +32,7 @@ impl Catalog {
         Ok(())
     }
 
-    pub(super) fn set_unknown_fields(&mut self, topic: &str, ignored: bool) -> Result<()> {
+    pub(super) fn set_unknown_fields(&mut self, topic: &RelationName, ignored: bool) -> Result<()> {
         let id = self.topic_named(topic)?.id;
         if let Some(broker_topic) = &mut self.topics.entry(id).or_default().broker {
             broker_topic.ignores_unknown_fields = ignored;
@@ -80,7 +80,7 @@ impl Catalog {
         }
     }
 
-    fn topic_named(&self, name: &str) -> Result<Arc<Table>> {
+    fn topic_named(&self, name: &RelationName) -> Result<Arc<Table>> {
         let table = self.table_named(name)?;
         if self.topics.contains_key(&table.id) {
             return Ok(table);
@@ -92,7 +92,7 @@ impl Catalog {
     pub(super) fn create_consumer(
         &mut self,
         definition: &ConsumerDefinition,
-        depends_on: &[String],
+        depends_on: &[RelationName],
         replace: bool,
     ) -> Result<()> {
         let name = &definition.name;

@@ -2,7 +2,7 @@
 //! assigned yet.
 
 use crate::catalog::{Deferral, OnReplicaDown, ReadBalance, ReferentialAction, Replication, SYSTEM_SCHEMA};
-use crate::{SqlType, Value};
+use crate::{RelationName, SqlType, Value};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewTable {
     /// The table's name.
-    pub name: String,
+    pub name: RelationName,
     /// The table's columns.
     pub columns: Vec<NewColumn>,
     /// Primary key: constraint name (default `<table>_pkey`) and columns.
@@ -70,7 +70,7 @@ pub enum NewFragmentation {
     /// primary key.
     Derived {
         /// The parent.
-        parent: String,
+        parent: RelationName,
         /// The child's column.
         column: String,
     },
@@ -97,16 +97,28 @@ pub struct NewColumn {
 }
 
 impl NewColumn {
+    /// Creates a nullable column without a default.
+    pub fn new(name: impl Into<String>, ty: SqlType) -> Self {
+        NewColumn {
+            name: name.into(),
+            ty,
+            not_null: false,
+            default: None,
+            missing: Value::Null,
+            identity: None,
+            merge: None,
+        }
+    }
+
     /// Creates a NOT NULL column for a system table.
     pub(in crate::catalog) fn required(name: &str, ty: SqlType) -> Self {
-        let (name, missing) = (name.to_owned(), Value::Null);
-        NewColumn { name, ty, not_null: true, default: None, missing, identity: None, merge: None }
+        NewColumn { not_null: true, ..NewColumn::new(name, ty) }
     }
 }
 
 impl NewTable {
     /// Creates a table definition with the given columns and default settings.
-    pub fn new(name: impl Into<String>, columns: Vec<NewColumn>) -> Self {
+    pub fn new(name: impl Into<RelationName>, columns: Vec<NewColumn>) -> Self {
         NewTable {
             name: name.into(),
             columns,
@@ -129,7 +141,7 @@ impl NewTable {
     }
 
     /// Creates the definition of a system table.
-    pub(in crate::catalog) fn system_table(name: String, columns: Vec<NewColumn>, key: &[&str]) -> Self {
+    pub(in crate::catalog) fn system_table(name: RelationName, columns: Vec<NewColumn>, key: &[&str]) -> Self {
         // The prefix keeps the constraint name from colliding with a table name.
         let key_name = name.replacen(SYSTEM_SCHEMA, &format!("{SYSTEM_SCHEMA}key_"), 1);
         let key = key.iter().map(|&name| name.to_owned()).collect();
@@ -150,6 +162,13 @@ pub struct NewIndex {
     pub constraint: bool,
 }
 
+impl NewIndex {
+    /// Creates a non-unique index with a generated name.
+    pub fn new(columns: Vec<String>) -> Self {
+        NewIndex { name: None, columns, unique: false, constraint: false }
+    }
+}
+
 /// The definition of a new foreign key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewForeignKey {
@@ -158,7 +177,7 @@ pub struct NewForeignKey {
     /// The child's columns.
     pub columns: Vec<String>,
     /// The parent's name.
-    pub parent: String,
+    pub parent: RelationName,
     /// The parent's columns. Empty means its primary key.
     pub parent_columns: Vec<String>,
     /// ON DELETE
@@ -169,11 +188,26 @@ pub struct NewForeignKey {
     pub deferral: Deferral,
 }
 
+impl NewForeignKey {
+    /// Creates a foreign key that references the parent's primary key, with a generated name and no actions.
+    pub fn new(columns: Vec<String>, parent: RelationName) -> Self {
+        NewForeignKey {
+            name: None,
+            columns,
+            parent,
+            parent_columns: vec![],
+            on_delete: ReferentialAction::NoAction,
+            on_update: ReferentialAction::NoAction,
+            deferral: Deferral::Never,
+        }
+    }
+}
+
 /// The definition of a new sequence.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewSequence {
     /// The sequence's name.
-    pub name: String,
+    pub name: RelationName,
     /// First value.
     pub start: i64,
     /// The step between consecutive values.
@@ -262,7 +296,7 @@ pub enum TableChange {
         /// The column.
         column: String,
         /// The sequence.
-        sequence: String,
+        sequence: RelationName,
     },
     /// ALTER COLUMN ADD GENERATED … AS IDENTITY
     AddIdentity {

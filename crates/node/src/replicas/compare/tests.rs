@@ -3,40 +3,17 @@
 use super::*;
 use crate::replicas::checkpoint::{BackfillCheckpoint, BatchSizer, ChunkProgress, INITIAL_CHUNK_ROWS, Pass};
 use crate::rows::{AfterImage, after_images, row_change};
-use atoll_model::{
-    CatalogVersion, Column, ColumnId, Fragmentation, ReadBalance, RelationId, Replication, SqlType, Value,
-};
+use atoll_model::{CatalogVersion, Column, ColumnId, RelationId, SqlType, Value};
 use atoll_ports::site::RowChange;
 use std::time::Duration;
 
 fn table() -> Table {
-    let column = |id: u16, name: &str, ty| Column {
-        id: ColumnId(id),
-        name: name.into(),
-        ty,
-        not_null: id == 1,
-        default: None,
-        missing: Value::Null,
-        generated: None,
-        hidden: false,
-    };
+    let column = |id: u16, name: &str, ty| Column { not_null: id == 1, ..Column::new(ColumnId(id), name, ty) };
     Table {
-        id: RelationId(1),
-        name: "t".into(),
-        columns: vec![column(1, "k", SqlType::Int4), column(2, "v", SqlType::Float8)],
         next_column: 3,
-        next_index: 1,
         key: vec![ColumnId(1)],
         primary_key: Some("t_pkey".into()),
-        indexes: vec![],
-        checks: vec![],
-        foreign_keys: vec![],
-        fragmentation: Fragmentation::None,
-        fragments: Default::default(),
-        replication: Replication::All,
-        read_balance: ReadBalance::RoundRobin,
-        on_replica_down: Default::default(),
-        repartitioning: Default::default(),
+        ..Table::new(RelationId(1), "t".into(), vec![column(1, "k", SqlType::Int4), column(2, "v", SqlType::Float8)])
     }
 }
 

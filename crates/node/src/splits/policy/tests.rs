@@ -26,8 +26,7 @@ fn spread(keys: Vec<i64>, per_second: f64) -> Demand {
 impl Simulation {
     fn new(fragmentation: NewFragmentation, fragments: Option<u32>) -> Simulation {
         let (name, ty) = ("k".to_owned(), SqlType::Int8);
-        let column =
-            NewColumn { name, ty, not_null: true, default: None, missing: Value::Null, identity: None, merge: None };
+        let column = NewColumn { not_null: true, ..NewColumn::new(name, ty) };
         let table = NewTable { fragmentation, fragments, ..NewTable::new("t", vec![column]) };
         let mut sim = Simulation { catalog: Catalog::initial(), policy: Policy::default(), seconds: 0 };
         sim.apply(CatalogCommand::CreateTable(Box::new(table)));

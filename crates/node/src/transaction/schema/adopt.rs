@@ -11,7 +11,9 @@ use crate::route;
 use crate::rows::{Describe, compare_keys};
 use crate::transaction::branches::Branches;
 use crate::transaction::usage::Usage;
-use atoll_model::{Catalog, CatalogCommand, ColumnId, Error, ErrorKind, IndexId, Result, SqlType, Table, Value};
+use atoll_model::{
+    Catalog, CatalogCommand, ColumnId, Error, ErrorKind, IndexId, RelationName, Result, SqlType, Table, Value,
+};
 use atoll_ports::site::Misplaced;
 use futures::{Stream, TryStreamExt as _};
 use std::cmp::Ordering;
@@ -61,7 +63,7 @@ impl Adoption<'_> {
         Ok(())
     }
 
-    async fn clear_adopted(&self, catalog: &Catalog, tables: &[String]) -> Result<()> {
+    async fn clear_adopted(&self, catalog: &Catalog, tables: &[RelationName]) -> Result<()> {
         for table in tables.iter().filter_map(|name| catalog.table(name)) {
             for (fragment_index, fragment) in table.fragments.iter().enumerate() {
                 self.usage.record_write(fragment);

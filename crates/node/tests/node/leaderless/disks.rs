@@ -62,7 +62,7 @@ fn catalog() -> Result<Catalog> {
     }
     let column = |name: &str| {
         let (name, missing) = (name.to_owned(), Value::Null);
-        NewColumn { name, ty: SqlType::Int8, not_null: true, default: None, missing, identity: None, merge: None }
+        NewColumn { not_null: true, missing, ..NewColumn::new(name, SqlType::Int8) }
     };
     let new = NewTable {
         primary_key: Some((None, vec!["k".into()])),
@@ -211,7 +211,7 @@ impl Cluster {
     /// of the target fragments.
     async fn repartition(&mut self, source: usize, operation: RepartitionOp) -> Result<Vec<String>> {
         self.converge(source).await?;
-        let command = |step| CatalogCommand::Repartition { table: "t".to_owned(), step };
+        let command = |step| CatalogCommand::Repartition { table: "t".into(), step };
         let repartitioning_catalog =
             self.catalog.apply(&command(RepartitionStep::Begin { operation, by_load: false, down_sites: vec![] }))?;
         let (table, rows) = (table_of(&repartitioning_catalog), self.read_rows(source).await?);
@@ -324,8 +324,8 @@ async fn rebuilds_replica_restored_from_before_schema_change() -> Result<()> {
         cluster.converge(0).await?;
         backups.push(cluster.backup(2)?);
         let before = table_of(&cluster.catalog);
-        let index = NewIndex { name: None, columns: vec![column.into()], unique: false, constraint: false };
-        let next_catalog = cluster.catalog.apply(&CatalogCommand::CreateIndex { table: "t".to_owned(), index })?;
+        let index = NewIndex::new(vec![column.into()]);
+        let next_catalog = cluster.catalog.apply(&CatalogCommand::CreateIndex { table: "t".into(), index })?;
         let table = table_of(&next_catalog);
         for node_index in 0..NODES {
             let branch = cluster.nodes[node_index]

@@ -116,13 +116,13 @@ fn check(condition: bool, describe: impl FnOnce() -> String) -> Result<()> {
 pub(super) fn table(conflict: Conflict) -> Result<Arc<Table>> {
     let column = |name: &str, merge| {
         let (name, missing) = (name.to_owned(), Value::Null);
-        NewColumn { name, ty: SqlType::Int8, not_null: true, default: None, missing, identity: None, merge }
+        NewColumn { not_null: true, missing, merge, ..NewColumn::new(name, SqlType::Int8) }
     };
     let mut columns = vec![column("k", None), column("v", None)];
     columns.extend((conflict == Conflict::Crdt).then(|| column("n", Some(Merge::Counter))));
     let new = NewTable {
         primary_key: Some((None, vec!["k".into()])),
-        uniques: vec![NewIndex { name: None, columns: vec!["v".into()], unique: false, constraint: false }],
+        uniques: vec![NewIndex::new(vec!["v".into()])],
         replication: Replication::Leaderless(Box::new(LeaderlessOptions { conflict, ..LeaderlessOptions::default() })),
         ..NewTable::new("t", columns)
     };

@@ -5,7 +5,7 @@
 use super::{Call, CallContext, Code};
 use crate::names::{DATABASE, PUBLIC};
 use crate::system::definitions::{self, SCHEMAS};
-use atoll_model::{Error, ErrorKind, RelationId, Result, SYSTEM_SCHEMA, Sequence};
+use atoll_model::{Error, ErrorKind, RelationId, RelationName, Result, SYSTEM_SCHEMA, Sequence};
 use atoll_sql::catalog::{self, Function, TypeId};
 use atoll_sql::syntax::{MAX_NAME_BYTES, parse_type, quote_identifier};
 use atoll_sql::types::{Datum, Type};
@@ -87,7 +87,7 @@ pub(super) fn sequence<'a>(cx: &CallContext<'a>, relation: &Datum) -> Result<&'a
 
 fn relation_oid(cx: &CallContext<'_>, text: &str) -> Result<u32> {
     let (schema, name) = qualified_name(text)?;
-    let in_public = || definitions::relation_oid_by_name(cx.catalog, &name);
+    let in_public = || definitions::relation_oid_by_name(cx.catalog, &RelationName::public(&name));
     let oid = match schema.as_deref() {
         None => cx.relations.system_oid(PG_CATALOG, &name).or_else(in_public),
         Some(PUBLIC) => in_public(),
@@ -95,7 +95,7 @@ fn relation_oid(cx: &CallContext<'_>, text: &str) -> Result<u32> {
         Some(schema) => cx
             .relations
             .system_oid(schema, &name)
-            .or_else(|| cx.catalog.table(&format!("{schema}.{name}")).map(|table| table.id.0)),
+            .or_else(|| cx.catalog.table(RelationName::public(&format!("{schema}.{name}"))).map(|table| table.id.0)),
     };
     oid.ok_or_else(|| {
         let qualifier = schema.map(|schema| schema + ".").unwrap_or_default();

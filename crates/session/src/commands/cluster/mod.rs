@@ -6,14 +6,16 @@
 mod splits;
 mod verify;
 
+use crate::ddl::{Binder, user_relation_name};
 use crate::privileges;
 use crate::shared::EngineShared;
-use atoll_model::{Catalog, Error, ErrorKind, NodeId, Result};
+use atoll_model::{Catalog, Error, ErrorKind, NodeId, RelationName, Result};
 use atoll_ports::cluster::{MoveRequest, RebalanceRequest, Transaction};
 use atoll_ports::repair::{LossScope, Repair};
 use atoll_ports::session::{Execution, Notice, ResultColumn};
 use atoll_query::access::Identity;
-use atoll_sql::syntax::tree::{ClusterOperation, DataLossScope, FragmentName, Name};
+use atoll_query::names::SearchPath;
+use atoll_sql::syntax::tree::{ClusterOperation, DataLossScope, FragmentName, Name, QualifiedName};
 use std::sync::Arc;
 
 /// The state of the session that a cluster operation depends on.
@@ -26,6 +28,21 @@ pub(crate) struct ClusterContext<'a> {
     pub(crate) is_in_block: bool,
     /// The session's open transaction, if any.
     pub(crate) txn: Option<&'a dyn Transaction>,
+}
+
+impl ClusterContext<'_> {
+    fn relation_name(&self, name: &QualifiedName) -> Result<RelationName> {
+        let definitions = self.shared.definitions(&self.shared.cluster.catalog());
+        user_relation_name(&Binder::new(&definitions, self.identity, ""), name)
+    }
+
+    /// Resolves a table in the search path, or else by the name that the `atoll.*` views show for it.
+    fn table_name(&self, name: &str) -> RelationName {
+        let catalog = self.shared.cluster.catalog();
+        let visible = SearchPath::new(&catalog, self.identity).relation(&catalog, None, name).ok().flatten();
+        let displayed = || catalog.names.keys().find(|other| catalog.display_name(other) == name).cloned();
+        visible.or_else(displayed).unwrap_or_else(|| RelationName::public(name))
+    }
 }
 
 /// Returns the result columns of an operation.
@@ -54,19 +71,19 @@ pub(crate) async fn run(
     let maintenance = cluster.maintenance();
     match operation {
         Op::MoveFragment { fragment, from, to, wait } => {
-            let (table, fragment) = resolve_fragment(&catalog, fragment)?;
+            let (table, fragment) = resolve_fragment(cx, &catalog, fragment)?;
             let (from, to) = (from.as_ref().map(Name::to_string), to.to_string());
             maintenance.move_fragment(MoveRequest { table, fragment, from, to, wait: *wait }).await?;
         }
         Op::CancelMove(fragment) => {
-            let (table, fragment) = resolve_fragment(&catalog, fragment)?;
+            let (table, fragment) = resolve_fragment(cx, &catalog, fragment)?;
             maintenance.cancel_move(&table, &fragment).await?;
         }
         Op::RebuildFragment { fragment: FragmentName { name, table }, site, wait } => {
-            let (table, fragment) = (table.as_ref().map(Name::to_string), name.to_string());
+            let (table, fragment) = (table.as_ref().map(|table| cx.table_name(table)), name.to_string());
             repair(cx, Repair::Rebuild { table, fragment, site: site.to_string(), wait: *wait }, notices).await?;
         }
-        Op::AcceptDataLoss(scope) => repair(cx, Repair::AcceptLoss(loss_scope(scope)), notices).await?,
+        Op::AcceptDataLoss(scope) => repair(cx, Repair::AcceptLoss(loss_scope(cx, scope)), notices).await?,
         Op::AddNode(address) => maintenance.add_node(address).await?,
         Op::DrainNode { node, wait } | Op::RemoveNode { node, wait } => {
             let remove = matches!(operation, Op::RemoveNode { .. });
@@ -83,7 +100,7 @@ pub(crate) async fn run(
         Op::UnsaltKey { table, key } => return splits::salt(cx, &catalog, table, key, None).await,
         Op::SplitHotFragments(table) => return splits::split_hot(cx, table.as_ref()).await,
         Op::ResetFragmentStatistics => cluster.splitter().reset_loads().await?,
-        Op::Verify(tables) => return verify::start(cx.shared, &catalog, tables),
+        Op::Verify(tables) => return verify::start(cx, &catalog, tables),
     }
     Ok(Execution::Done { tag: command, rows: None })
 }
@@ -122,8 +139,13 @@ fn check_not_in_block(cx: &ClusterContext<'_>, operation: &ClusterOperation, com
 }
 
 /// Returns the names of a fragment's table and of the fragment.
-fn resolve_fragment(catalog: &Catalog, fragment: &FragmentName) -> Result<(String, String)> {
-    let (table, index) = catalog.fragment_named(fragment.table.as_deref(), &fragment.name)?;
+fn resolve_fragment(
+    cx: &ClusterContext<'_>,
+    catalog: &Catalog,
+    fragment: &FragmentName,
+) -> Result<(RelationName, String)> {
+    let (table, index) =
+        catalog.fragment_named(fragment.table.as_ref().map(|table| cx.table_name(table)).as_ref(), &fragment.name)?;
     Ok((table.name.clone(), table.fragments[index].name.clone()))
 }
 
@@ -134,14 +156,14 @@ async fn repair(cx: &ClusterContext<'_>, repair: Repair, notices: &mut Vec<Notic
     Ok(())
 }
 
-fn loss_scope(scope: &DataLossScope) -> LossScope {
+fn loss_scope(cx: &ClusterContext<'_>, scope: &DataLossScope) -> LossScope {
     match scope {
         DataLossScope::Fragment { fragment, using } => LossScope::Fragment {
-            table: fragment.table.as_ref().map(Name::to_string),
+            table: fragment.table.as_ref().map(|table| cx.table_name(table)),
             fragment: fragment.name.to_string(),
             keep: using.as_ref().map(Name::to_string),
         },
-        DataLossScope::Table(table) => LossScope::Table(table.to_string()),
+        DataLossScope::Table(table) => LossScope::Table(cx.table_name(table)),
         DataLossScope::Site(site) => LossScope::Site(site.to_string()),
     }
 }

@@ -5,8 +5,10 @@
 //! colocation group and the root's fragments instead.
 
 use super::ClusterContext;
-use crate::ddl::{Binder, own_name};
-use atoll_model::{Catalog, Error, ErrorKind, Fragmentation, RepartitionOp, Result, SqlType, Table, Value};
+use crate::ddl::Binder;
+use atoll_model::{
+    Catalog, Error, ErrorKind, Fragmentation, RelationName, RepartitionOp, Result, SqlType, Table, Value,
+};
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_ports::splits::HotFragment;
 use atoll_sql::syntax::tree::{Expr, FragmentName, QualifiedName};
@@ -19,7 +21,7 @@ pub(super) async fn split(
     fragment: &FragmentName,
     at: &[Expr],
 ) -> Result<()> {
-    let (root, fragment) = root_fragment(catalog, fragment.table.as_deref(), &fragment.name)?;
+    let (root, fragment) = root_fragment(cx, catalog, fragment.table.as_deref(), &fragment.name)?;
     let at = if at.is_empty() { None } else { Some(key_values(cx, catalog, root, at)?) };
     cx.shared.cluster.splitter().repartition(&root.name, RepartitionOp::Split { fragment, at }).await
 }
@@ -32,8 +34,8 @@ pub(super) async fn merge(
     first: &str,
     second: &str,
 ) -> Result<()> {
-    let (root, lower) = root_fragment(catalog, table, first)?;
-    let (other, upper) = root_fragment(catalog, table, second)?;
+    let (root, lower) = root_fragment(cx, catalog, table, first)?;
+    let (other, upper) = root_fragment(cx, catalog, table, second)?;
     if root.id != other.id {
         let message = format!("fragments \"{first}\" and \"{second}\" belong to different tables");
         return Err(Error::new(ErrorKind::InvalidParameterValue, message));
@@ -49,7 +51,7 @@ pub(super) async fn salt(
     key: &[Expr],
     buckets: Option<u64>,
 ) -> Result<Execution> {
-    let root = root_by_key(catalog, &own_name(table)?)?;
+    let root = root_by_key(catalog, &cx.relation_name(table)?)?;
     let key = key_values(cx, catalog, root, key)?;
     let operation = match buckets {
         // The catalog reports a count that is too large.
@@ -67,11 +69,11 @@ pub(super) fn hot_fragment_columns() -> Vec<ResultColumn> {
 
 /// Executes SPLIT HOT FRAGMENTS.
 pub(super) async fn split_hot(cx: &ClusterContext<'_>, table: Option<&QualifiedName>) -> Result<Execution> {
-    let table = table.map(own_name).transpose()?;
+    let table = table.map(|table| cx.relation_name(table)).transpose()?;
     let row = |HotFragment { table, fragment, action, detail }| {
         [table, fragment, action.to_owned(), detail].map(Value::Text).to_vec()
     };
-    let rows = cx.shared.cluster.splitter().split_hot(table.as_deref()).await?.into_iter().map(row).collect();
+    let rows = cx.shared.cluster.splitter().split_hot(table.as_ref()).await?.into_iter().map(row).collect();
     Ok(Execution::Rows { columns: hot_fragment_columns(), rows, tag: "SPLIT HOT FRAGMENTS" })
 }
 
@@ -87,14 +89,19 @@ fn key_values(cx: &ClusterContext<'_>, catalog: &Arc<Catalog>, table: &Table, ex
 }
 
 /// Returns the root table of a fragment's colocation group, and the name of the corresponding root fragment.
-fn root_fragment<'a>(catalog: &'a Catalog, table: Option<&str>, fragment: &str) -> Result<(&'a Arc<Table>, String)> {
-    let (table, fragment_index) = catalog.fragment_named(table, fragment)?;
+fn root_fragment<'a>(
+    cx: &ClusterContext<'_>,
+    catalog: &'a Catalog,
+    table: Option<&str>,
+    fragment: &str,
+) -> Result<(&'a Arc<Table>, String)> {
+    let (table, fragment_index) = catalog.fragment_named(table.map(|table| cx.table_name(table)).as_ref(), fragment)?;
     let root = catalog.root_of(table);
     Ok((root, root.fragments[fragment_index].name.clone()))
 }
 
 /// Returns the root table for the named table, which must have the same fragmentation key as the root.
-fn root_by_key<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a Arc<Table>> {
+fn root_by_key<'a>(catalog: &'a Catalog, name: &RelationName) -> Result<&'a Arc<Table>> {
     let undefined_table = || Error::new(ErrorKind::UndefinedTable, format!("table \"{name}\" does not exist"));
     let table = catalog.table(name).ok_or_else(undefined_table)?;
     if matches!(table.fragmentation, Fragmentation::Derived { direct: false, .. }) {

@@ -3,16 +3,14 @@
 //! Invariant: the result has one row per finding, and each table's findings are followed by one row of kind `summary`.
 //! A script can count the other rows to see whether there are problems.
 
-use crate::ddl::user_relation_name;
+use super::ClusterContext;
 use crate::services::blobs;
-use crate::shared::EngineShared;
-use atoll_model::{BLOBS_TABLE, Catalog, Error, ErrorKind, Result, Row, SqlType, Value};
+use atoll_model::{BLOBS_TABLE, Catalog, Error, ErrorKind, RelationName, Result, Row, SqlType, Value};
 use atoll_ports::session::{Execution, ResultColumn};
 use atoll_ports::verify::{Finding, Summary, VerifyEvent};
 use atoll_query::rows::{self, number};
 use atoll_sql::syntax::tree::QualifiedName;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use std::sync::Arc;
 
 /// Maximum number of rows per batch. A table's rows are sent together.
 const MAX_BATCH_ROWS: usize = 1024;
@@ -35,8 +33,9 @@ pub(super) fn columns() -> Vec<ResultColumn> {
 }
 
 /// Starts verifying the named tables, or all tables if there are no names, in separate transactions.
-pub(super) fn start(shared: &Arc<EngineShared>, catalog: &Catalog, names: &[QualifiedName]) -> Result<Execution> {
-    let tables: Vec<String> = names.iter().map(user_relation_name).collect::<Result<_>>()?;
+pub(super) fn start(cx: &ClusterContext<'_>, catalog: &Catalog, names: &[QualifiedName]) -> Result<Execution> {
+    let shared = cx.shared;
+    let tables: Vec<RelationName> = names.iter().map(|name| cx.relation_name(name)).collect::<Result<_>>()?;
     for name in &tables {
         if catalog.table(name).is_none() {
             let relation_exists = catalog.names.contains_key(name);
@@ -51,7 +50,7 @@ pub(super) fn start(shared: &Arc<EngineShared>, catalog: &Catalog, names: &[Qual
     let columns = columns();
     let types: Vec<SqlType> = columns.iter().map(|column| column.ty.clone()).collect();
     let schema = rows::schema_of(columns.iter().map(|column| (column.name.as_str(), &column.ty)));
-    let has_blobs = tables.is_empty() || tables.iter().any(|table| table == BLOBS_TABLE);
+    let has_blobs = tables.is_empty() || tables.iter().any(|table| table.as_str() == BLOBS_TABLE);
     let events = shared.cluster.maintenance().verify((!tables.is_empty()).then_some(tables));
     let missing_blobs = has_blobs.then(|| blobs::find_missing(shared.clone()).map_ok(VerifyEvent::Finding));
     let events = events.chain(stream::iter(missing_blobs).flatten()).ready_chunks(MAX_BATCH_ROWS);

@@ -196,7 +196,11 @@ mod tests {
         let text = "WITH t (n) AS (SELECT random()::numeric) \
                     SELECT sum(n), avg(n), max(n / 3), min(n * 0.01), round(avg(n), 2) FROM t";
         let definitions = Definitions::new(Arc::new(Catalog::initial()));
-        let context = Context { schema: &CatalogSchema::new(&definitions), settings: &Settings::default(), text };
+        let context = Context {
+            schema: &CatalogSchema::stored(&definitions, atoll_model::DatabaseId::DEFAULT),
+            settings: &Settings::default(),
+            text,
+        };
         let plan = context.statement(&parse_query(text)?.into(), &[])?;
         let mut columns = columns_from_query(plan.output.as_deref().unwrap_or_default(), &[], false)?;
         widen(&mut columns, &plan, None);

@@ -5,7 +5,7 @@
 
 use atoll_model::{
     Check, Column, ColumnId, ForeignKey, Fragmentation, Fragments, Index, OnReplicaDown, ReadBalance, RelationId,
-    RepartitionState, Replication, Table,
+    RelationName, RepartitionState, Replication, Table,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[serde(remote = "Table")]
 struct TableV2 {
     id: RelationId,
-    name: String,
+    name: RelationName,
     columns: Vec<Column>,
     next_column: u16,
     next_index: u16,

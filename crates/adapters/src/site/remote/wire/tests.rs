@@ -2,9 +2,7 @@
 
 use super::*;
 use crate::site::remote::Incarnations;
-use atoll_model::{
-    Column, ColumnId, Fragmentation, OnReplicaDown, ReadBalance, RelationId, Replication, Row, SqlType, Timestamp,
-};
+use atoll_model::{Column, ColumnId, OnReplicaDown, RelationId, Row, SqlType, Timestamp};
 use atoll_ports::digest::Digest;
 use atoll_ports::query::{Aggregate, Arithmetic, Comparison, Output, SortKey, Source, SourceJoin, WindowFunction};
 use atoll_ports::site::{
@@ -200,32 +198,16 @@ fn message_encodings_are_stable() -> Result<()> {
 
 fn table() -> Table {
     let column = Column {
-        id: ColumnId(1),
-        name: "id".into(),
-        ty: SqlType::Float8,
         not_null: true,
-        default: None,
         missing: Value::Float8(f64::INFINITY),
-        generated: None,
-        hidden: false,
+        ..Column::new(ColumnId(1), "id", SqlType::Float8)
     };
     Table {
-        id: RelationId(7),
-        name: "t".into(),
-        columns: vec![column],
         next_column: 2,
-        next_index: 1,
         key: vec![ColumnId(1)],
         primary_key: Some("t_pkey".into()),
-        indexes: vec![],
-        checks: vec![],
-        foreign_keys: vec![],
-        fragmentation: Fragmentation::None,
-        fragments: Default::default(),
-        replication: Replication::All,
-        read_balance: ReadBalance::RoundRobin,
         on_replica_down: OnReplicaDown::Refuse,
-        repartitioning: Default::default(),
+        ..Table::new(RelationId(7), "t".into(), vec![column])
     }
 }
 

@@ -8,7 +8,7 @@ fn role(name: &str) -> CatalogCommand {
 
 fn grant(on: &str, privileges: Privileges, grantor: &str, grantee: Option<&str>, grantable: bool) -> Grant {
     let grantees = vec![grantee.map(str::to_owned)];
-    Grant { relation: Some(on.into()), privileges, grantees, grantor: grantor.into(), grantable }
+    Grant { relation: Some(RelationName::public(on)), privileges, grantees, grantor: grantor.into(), grantable }
 }
 
 fn grant_command(on: &str, privileges: Privileges, grantor: &str, grantee: Option<&str>) -> CatalogCommand {
@@ -25,7 +25,7 @@ fn member(role: &str, member: &str) -> CatalogCommand {
 }
 
 fn set_owner_command(relation: &str, owner: &str) -> CatalogCommand {
-    CatalogCommand::SetOwner { relation: relation.into(), owner: owner.into() }
+    CatalogCommand::SetOwner { relation: RelationName::public(relation), owner: owner.into() }
 }
 
 impl Script {
@@ -41,7 +41,7 @@ impl Script {
     }
 
     fn acl_letters(&self, role: &str, relation: &str) -> String {
-        let id = self.catalog.secured_relation(relation).expect("the relation should exist");
+        let id = self.catalog.secured_relation(RelationName::public(relation)).expect("the relation should exist");
         self.catalog.privileges_of(role, Securable::Relation(id)).iter().map(|(_, letter, _)| letter).collect()
     }
 }

@@ -6,7 +6,10 @@ use crate::ExactType;
 const NUMERIC: SqlType = SqlType::Exact(ExactType::Numeric(None));
 
 fn keyed(name: &str, ty: SqlType) -> NewTable {
-    NewTable { primary_key: Some((None, vec!["id".into()])), ..NewTable::new(name, vec![column_of("id", ty)]) }
+    NewTable {
+        primary_key: Some((None, vec!["id".into()])),
+        ..NewTable::new(RelationName::public(name), vec![column_of("id", ty)])
+    }
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn drop_site(name: &str) -> CatalogCommand {
 }
 
 fn begin_move(table: &str, to: &str) -> CatalogCommand {
-    CatalogCommand::BeginMove { table: table.into(), fragment: table.into(), from: None, to: to.into() }
+    CatalogCommand::BeginMove { table: RelationName::public(table), fragment: table.into(), from: None, to: to.into() }
 }
 
 /// Builds an unfragmented table with a replica on each of `sites`.

@@ -10,7 +10,7 @@ fn lose_site_command(site: &str) -> CatalogCommand {
 }
 
 fn accept_loss_command(table: &str, fragment: &str, site: &str) -> CatalogCommand {
-    CatalogCommand::AcceptLoss { table: table.into(), fragment: fragment.into(), site: site.into() }
+    CatalogCommand::AcceptLoss { table: RelationName::public(table), fragment: fragment.into(), site: site.into() }
 }
 
 fn rebuild(site: &str) -> CatalogCommand {
@@ -18,7 +18,7 @@ fn rebuild(site: &str) -> CatalogCommand {
 }
 
 fn tables_with_lost_fragments(script: &Script) -> Vec<String> {
-    script.catalog.lost_fragments().map(|(table, _)| table.name.clone()).collect()
+    script.catalog.lost_fragments().map(|(table, _)| table.name.to_string()).collect()
 }
 
 #[test]

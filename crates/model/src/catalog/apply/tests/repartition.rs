@@ -3,7 +3,7 @@
 use super::*;
 
 fn step(table: &str, step: RepartitionStep) -> CatalogCommand {
-    CatalogCommand::Repartition { table: table.into(), step }
+    CatalogCommand::Repartition { table: RelationName::public(table), step }
 }
 
 fn begin(table: &str, operation: RepartitionOp) -> CatalogCommand {

@@ -4,7 +4,7 @@ use super::*;
 
 pub(super) fn begin(table: &str, fragment: &str, from: Option<&str>, to: &str) -> CatalogCommand {
     CatalogCommand::BeginMove {
-        table: table.into(),
+        table: RelationName::public(table),
         fragment: fragment.into(),
         from: from.map(Into::into),
         to: to.into(),
@@ -12,11 +12,11 @@ pub(super) fn begin(table: &str, fragment: &str, from: Option<&str>, to: &str) -
 }
 
 pub(super) fn promote(table: &str, fragment: &str, site: &str) -> CatalogCommand {
-    CatalogCommand::PromoteReplica { table: table.into(), fragment: fragment.into(), site: site.into() }
+    CatalogCommand::PromoteReplica { table: RelationName::public(table), fragment: fragment.into(), site: site.into() }
 }
 
 fn cancel(table: &str, fragment: &str) -> CatalogCommand {
-    CatalogCommand::CancelMove { table: table.into(), fragment: fragment.into() }
+    CatalogCommand::CancelMove { table: RelationName::public(table), fragment: fragment.into() }
 }
 
 pub(super) fn mark_stale_command(site: &str) -> CatalogCommand {
@@ -103,15 +103,7 @@ fn rejects_invalid_moves() {
     script.create(parent);
     let mut child = table("child", "id integer key, p integer");
     child.sites = vec!["bj".into(), "hk".into()];
-    child.foreign_keys.push(NewForeignKey {
-        name: None,
-        columns: vec!["p".into()],
-        parent: "parent".into(),
-        parent_columns: vec![],
-        on_delete: ReferentialAction::NoAction,
-        on_update: ReferentialAction::NoAction,
-        deferral: Deferral::Never,
-    });
+    child.foreign_keys.push(NewForeignKey::new(vec!["p".into()], "parent".into()));
     script.create(child);
     assert!(script.error_of(begin("parent", "parent", None, "sh")).starts_with("22023"));
     script.ok(begin("parent", "parent", Some("hk"), "sh"));

@@ -17,16 +17,16 @@ fn topic(name: &str) -> CatalogCommand {
 fn consumer(name: &str, topic: &str, needs: &[&str], replace: bool) -> CatalogCommand {
     let definition = ConsumerDefinition {
         name: name.into(),
-        topic: topic.into(),
+        topic: RelationName::public(topic),
         body: format!("INSERT INTO done SELECT user_id FROM {topic}"),
         statements: vec![],
     };
-    let depends_on = needs.iter().map(|name| name.to_string()).collect();
+    let depends_on = needs.iter().map(|name| RelationName::public(name)).collect();
     CatalogCommand::CreateConsumer { definition: Box::new(definition), depends_on, replace }
 }
 
 fn drop_table(name: &str, cascade: bool) -> CatalogCommand {
-    CatalogCommand::DropTable { name: name.into(), cascade }
+    CatalogCommand::DropTable { name: RelationName::public(name), cascade }
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn refresh_truncates_view_and_rejects_older_timestamp() {
         as_of: None,
         settings: None,
     });
-    let refresh = |name: &str, as_of| CatalogCommand::Refresh { name: name.into(), as_of };
+    let refresh = |name: &str, as_of| CatalogCommand::Refresh { name: RelationName::public(name), as_of };
     let before = s.table("v").fragments[0].id;
     s.ok(refresh("v", Some(5)));
     assert_ne!(s.table("v").fragments[0].id, before);
